@@ -681,6 +681,7 @@ components:
         - backend_unavailable
         - unknown
         - backend_full
+        - record_full
         - config
         - tls
         - backend_unsafe
@@ -737,7 +738,7 @@ components:
       content: { application/problem+json: { schema: { $ref: "#/components/schemas/Problem" } } }
     Unavailable:
       description: >-
-        `backend_unavailable`, `unknown`, `backend_full`, `config`, `tls`, `backend_unsafe`, `lost_while_acquiring`,
+        `backend_unavailable`, `unknown`, `backend_full`, `record_full`, `config`, `tls`, `backend_unsafe`, `lost_while_acquiring`,
         `unconfirmed`, `policy_not_ready`, `draining`
       headers: { Retry-After: { $ref: "#/components/headers/RetryAfter" } }
       content: { application/problem+json: { schema: { $ref: "#/components/schemas/Problem" } } }

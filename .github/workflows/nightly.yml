@@ -37,6 +37,8 @@ jobs:
           - nemesis BACKEND=etcd SECONDS=3600
           - nemesis BACKEND=zookeeper SECONDS=3600
           - nemesis BACKEND=kubernetes SECONDS=3600
+          - nemesis BACKEND=bucket SECONDS=3600
+          - worlds WORLDS=100000
           - mutants
     runs-on: ubuntu-24.04
     timeout-minutes: 300

@@ -1,5 +1,6 @@
 //! `spec.backend`: where the locks are kept. Exactly one is set.
 
+pub(crate) mod bucket;
 pub(crate) mod etcd;
 pub(crate) mod kubernetes;
 pub(crate) mod memory;
@@ -17,6 +18,7 @@ use serde::{Deserialize, Serialize};
 use crate::ApiDuration;
 use crate::rule::{Rule, Ruled};
 use crate::violation::Violation;
+use bucket::Bucket;
 use etcd::Etcd;
 use kubernetes::Kubernetes;
 use memory::Memory;
@@ -43,13 +45,17 @@ pub struct Backend {
     /// etcd 3.4 or newer. Class Safe. Needs lease.ttl of 1s or more, since each renewal waits for a majority's disks.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub etcd: Option<Etcd>,
-    /// `ZooKeeper` 3.5 or newer. Class Safe. Needs lease.ttl of sessionTimeout or more.
+    /// `ZooKeeper` 3.5 or newer. Class Safe. Needs lease.ttl of 1s or more.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub zookeeper: Option<Zookeeper>,
     /// Leases (coordination.k8s.io/v1) in the policy's namespace; no other server is needed. Class Safe, for coarse locks:
     /// needs lease.ttl of 5s or more, so that renewals do not load the API server.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub kubernetes: Option<Kubernetes>,
+    /// A bucket of S3, Google Cloud Storage or Azure; there is no server to run. Class Safe, for coarse locks: needs lease.ttl of 5s
+    /// or more, and waiters poll.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub bucket: Option<Bucket>,
     /// The memory of each sidecar. Class Local: it excludes only callers of the same sidecar; for development and tests.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub memory: Option<Memory>,
@@ -70,6 +76,8 @@ pub enum Chosen<'a> {
     Zookeeper(&'a Zookeeper),
     /// Kubernetes Leases.
     Kubernetes(&'a Kubernetes),
+    /// A bucket.
+    Bucket(&'a Bucket),
     /// The sidecar's memory.
     Memory(&'a Memory),
 }
@@ -89,6 +97,8 @@ pub enum BackendKind {
     Zookeeper,
     /// Kubernetes Leases.
     Kubernetes,
+    /// A bucket.
+    Bucket,
     /// The sidecar's memory.
     Memory,
 }
@@ -103,6 +113,7 @@ impl BackendKind {
             Self::Etcd => Profile::ETCD,
             Self::Zookeeper => Profile::ZOOKEEPER,
             Self::Kubernetes => Profile::KUBERNETES,
+            Self::Bucket => Profile::BUCKET,
             Self::Memory => Profile::MEMORY,
         }
     }
@@ -133,6 +144,7 @@ impl Chosen<'_> {
             Self::Etcd(_) => BackendKind::Etcd,
             Self::Zookeeper(_) => BackendKind::Zookeeper,
             Self::Kubernetes(_) => BackendKind::Kubernetes,
+            Self::Bucket(_) => BackendKind::Bucket,
             Self::Memory(_) => BackendKind::Memory,
         }
     }
@@ -147,19 +159,6 @@ impl Backend {
         if set.next().is_some() { None } else { first }
     }
 
-    /// The part that the sidecars of this release do not serve: such a policy is valid, and gives no lock.
-    pub fn unserved(&self) -> Option<&'static str> {
-        match self.chosen()? {
-            Chosen::Redis(_)
-            | Chosen::Redlock(_)
-            | Chosen::Postgres(_)
-            | Chosen::Etcd(_)
-            | Chosen::Zookeeper(_)
-            | Chosen::Kubernetes(_)
-            | Chosen::Memory(_) => None,
-        }
-    }
-
     /// All that are set; destructured so that a new one is not forgotten.
     fn set(&self) -> impl Iterator<Item = Chosen<'_>> {
         let Self {
@@ -169,6 +168,7 @@ impl Backend {
             etcd,
             zookeeper,
             kubernetes,
+            bucket,
             memory,
         } = self;
         [
@@ -178,17 +178,16 @@ impl Backend {
             etcd.as_ref().map(Chosen::Etcd),
             zookeeper.as_ref().map(Chosen::Zookeeper),
             kubernetes.as_ref().map(Chosen::Kubernetes),
+            bucket.as_ref().map(Chosen::Bucket),
             memory.as_ref().map(Chosen::Memory),
         ]
         .into_iter()
         .flatten()
     }
 
-    /// The shortest `lease.ttl` that the backend supports. With `ZooKeeper` it is the session's timeout, because the server frees a
-    /// dead holder's keys at the end of its session.
+    /// The shortest `lease.ttl` that the backend supports.
     pub fn min_ttl(&self) -> ApiDuration {
         match self.chosen() {
-            Some(Chosen::Zookeeper(zookeeper)) => zookeeper.session_timeout,
             Some(chosen) => min_ttl(&chosen.kind().profile()),
             None => min_ttl(&Profile::MEMORY),
         }
@@ -213,6 +212,7 @@ impl Backend {
                 Chosen::Postgres(postgres) => broken.extend(postgres.broken(&path)),
                 Chosen::Etcd(etcd) => broken.extend(etcd.broken(&path)),
                 Chosen::Zookeeper(zookeeper) => broken.extend(zookeeper.broken(&path)),
+                Chosen::Bucket(bucket) => broken.extend(bucket.broken(&path)),
                 Chosen::Kubernetes(Kubernetes {}) | Chosen::Memory(Memory {}) => {}
             }
         }
@@ -229,6 +229,7 @@ impl Ruled for Backend {
             "etcd",
             "zookeeper",
             "kubernetes",
+            "bucket",
             "memory",
         ];
         let count = kinds
@@ -236,7 +237,7 @@ impl Ruled for Backend {
             .join(" + ");
         vec![Rule::whole(
             format!("{count} == 1"),
-            "must have exactly one of redis, redlock, postgres, etcd, zookeeper, kubernetes, memory",
+            "must have exactly one of redis, redlock, postgres, etcd, zookeeper, kubernetes, bucket, memory",
             |backend: &Self| backend.chosen().is_some(),
         )]
     }

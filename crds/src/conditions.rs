@@ -40,8 +40,6 @@ reasons! {
     CONFLICT = "Conflict",
     /// `Accepted`: the keys of a policy for Correctness would move to another server, schema or prefix.
     BACKEND_MOVED = "BackendMoved",
-    /// `Accepted`: this version of the sidecar does not include the backend.
-    BACKEND_NOT_BUILT = "BackendNotBuilt",
 
     /// `BackendReady`: all sidecars that report can use the backend.
     CONNECTED = "Connected",
@@ -90,8 +88,6 @@ reasons! {
     NODE_RESTARTED = "NodeRestarted",
     /// Finding: the server is the only one that has the locks.
     SERVER_ALONE = "ServerAlone",
-    /// Finding: the server keeps a session for longer or shorter than the policy says.
-    SESSION_TIMEOUT_CHANGED = "SessionTimeoutChanged",
 
     /// `Propagated`: every sidecar uses the newest generation.
     UP_TO_DATE = "UpToDate",

@@ -44,6 +44,7 @@ mod violation;
 pub use acquire::{Acquire, Jitter, Order, Retry};
 pub use backend::{
     Backend, BackendKind, Chosen,
+    bucket::Bucket,
     etcd::Etcd,
     kubernetes::Kubernetes,
     memory::Memory,

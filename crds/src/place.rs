@@ -115,11 +115,17 @@ fn same_server() -> String {
     );
     let zookeeper = " && self.backend.zookeeper.chroot == oldSelf.backend.zookeeper.chroot\
          \x20&& self.backend.zookeeper.servers.exists(x, x in oldSelf.backend.zookeeper.servers)";
+    let field = |policy: &str, name: &str| {
+        format!("(has({policy}.backend.bucket.{name}) ? {policy}.backend.bucket.{name} : '')")
+    };
+    let bucket = ["url", "endpoint"]
+        .map(|name| format!(" && {} == {}", field("self", name), field("oldSelf", name)));
     [
         both("postgres", &postgres),
         both("etcd", &etcd),
         both("zookeeper", zookeeper),
         both("kubernetes", ""),
+        both("bucket", &bucket.concat()),
     ]
     .join(" || ")
 }
@@ -142,6 +148,9 @@ fn is_same_server(old: &Backend, new: &Backend) -> bool {
                     .any(|server| old.servers.contains(server))
         }
         (Some(Chosen::Kubernetes(_)), Some(Chosen::Kubernetes(_))) => true,
+        (Some(Chosen::Bucket(old)), Some(Chosen::Bucket(new))) => {
+            old.url == new.url && old.endpoint == new.endpoint
+        }
         _ => false,
     }
 }

@@ -68,7 +68,7 @@ use crate::{
 #[schemars(extend("x-kubernetes-validations" = LockPolicySpec::all_cel_rules()), transform = crate::schema::tidy)]
 pub struct LockPolicySpec {
     /// The cost of a second holder of a lock: Efficiency (work is done twice) or Correctness (data is damaged).
-    /// Correctness needs a backend of class Safe: postgres, etcd, zookeeper or kubernetes. Default Efficiency.
+    /// Correctness needs a backend of class Safe: postgres, etcd, zookeeper, kubernetes or bucket. Default Efficiency.
     #[serde(default)]
     pub purpose: Purpose,
     /// The backend that keeps the locks. Exactly one field is set.
@@ -169,14 +169,14 @@ fn purpose_rules() -> Vec<Rule<LockPolicySpec>> {
         Rule::new(
             "purpose",
             "self.purpose != 'Correctness' || !(has(self.backend.redis) || has(self.backend.redlock))",
-            "Correctness needs a backend of class Safe (postgres, etcd, zookeeper, kubernetes): redis and redlock are BestEffort; use Efficiency and fencing at the resource",
+            "Correctness needs a backend of class Safe (postgres, etcd, zookeeper, kubernetes, bucket): redis and redlock are BestEffort; use Efficiency and fencing at the resource",
             right(Class::BestEffort),
         )
         .forbidden(),
         Rule::new(
             "purpose",
             "self.purpose != 'Correctness' || !has(self.backend.memory)",
-            "Correctness needs a backend of class Safe (postgres, etcd, zookeeper, kubernetes): memory excludes only callers of the same sidecar",
+            "Correctness needs a backend of class Safe (postgres, etcd, zookeeper, kubernetes, bucket): memory excludes only callers of the same sidecar",
             right(Class::Local),
         )
         .forbidden(),
@@ -221,41 +221,26 @@ fn redlock_rules() -> Vec<Rule<LockPolicySpec>> {
 }
 
 /// The shortest `lease.ttl` of each backend whose profile has one of its own.
-fn ttl_floors() -> Vec<Rule<LockPolicySpec>> {
-    fn floor(name: &str, least: &str, message: String) -> Rule<LockPolicySpec> {
-        let backend = name.to_owned();
-        Rule::new(
-            "lease.ttl",
-            format!("!has(self.backend.{name}) || duration(self.lease.ttl) >= duration({least})"),
-            message,
-            move |spec: &LockPolicySpec| {
-                let is_other = spec.kind().is_none_or(|kind| kind.as_str() != backend);
-                is_other || spec.lease.ttl >= spec.backend.min_ttl()
-            },
-        )
-    }
-    let fixed = [
-        (Profile::ETCD, "each renewal waits for a majority's disks"),
+fn ttl_floors() -> [Rule<LockPolicySpec>; 4] {
+    let disks = "each renewal waits for a majority's disks";
+    let floors = [
+        (Profile::ETCD, disks),
+        (Profile::ZOOKEEPER, disks),
         (
             Profile::KUBERNETES,
             "each renewal is a write to the API server",
         ),
+        (Profile::BUCKET, "a write can take a second"),
     ];
-    let mut rules: Vec<_> = fixed
-        .into_iter()
-        .map(|(profile, reason)| {
-            let (name, least) = (profile.name, min_ttl(&profile));
-            floor(
-                name,
-                &format!("'{least}'"),
-                format!("must be at least {least} with {name}: {reason}"),
-            )
-        })
-        .collect();
-    rules.push(floor(
-        Profile::ZOOKEEPER.name,
-        "self.backend.zookeeper.sessionTimeout",
-        "must be at least backend.zookeeper.sessionTimeout, at which the server frees a dead holder's keys".to_owned(),
-    ));
-    rules
+    floors.map(|(profile, reason)| {
+        let (name, least) = (profile.name, min_ttl(&profile));
+        Rule::new(
+            "lease.ttl",
+            format!("!has(self.backend.{name}) || duration(self.lease.ttl) >= duration('{least}')"),
+            format!("must be at least {least} with {name}: {reason}"),
+            move |spec: &LockPolicySpec| {
+                spec.kind().is_none_or(|kind| kind.as_str() != name) || spec.lease.ttl >= least
+            },
+        )
+    })
 }

@@ -13,7 +13,7 @@ pub struct LockPolicyStatus {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 0))]
     pub observed_generation: Option<i64>,
-    /// The configured backend: redis, redlock, postgres, etcd, zookeeper, kubernetes or memory. Shown in the column BACKEND.
+    /// The configured backend: redis, redlock, postgres, etcd, zookeeper, kubernetes, bucket or memory. Shown in the column BACKEND.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 16))]
     pub backend: Option<String>,

@@ -30,7 +30,9 @@
 - {name: schema with an underscore, base: postgres, set: {spec.backend.postgres.schema: _pg}}
 - {name: shortest ttl on etcd, base: etcd, set: {spec.lease.ttl: 2000ms}}
 - {name: etcd with tls, base: etcd, set: {spec.backend.etcd.endpoints: ["https://etcd"], spec.backend.etcd.tls: {caSecretRef: {name: ca}}}}
-- {name: ttl of the session, base: zookeeper, set: {spec.lease.ttl: 4s, spec.backend.zookeeper.sessionTimeout: 4s}}
+- {name: shortest ttl on zookeeper, base: zookeeper, set: {spec.lease.ttl: 1s}}
+- {name: bucket without a prefix, base: bucket, set: {spec.backend.bucket.url: "gs://locks"}}
+- {name: bucket at a server, base: bucket, set: {spec.backend.bucket.endpoint: "https://minio:9000", spec.backend.bucket.region: eu-1, spec.backend.bucket.tls: {}}}
 - {name: deep chroot, base: zookeeper, set: {spec.backend.zookeeper.chroot: /zookeepers/..a/b.c}}
 - {name: zookeeper with tls, base: zookeeper, set: {spec.backend.zookeeper.tls: {caSecretRef: {name: ca}, clientCertSecretRef: {name: client}}}}
 - {name: shortest ttl on kubernetes, base: kubernetes, set: {spec.lease.ttl: 5s}}

@@ -37,6 +37,11 @@
 - {name: further members, base: etcd, from: {spec.purpose: Correctness, spec.backend.etcd.endpoints: ["http://a:2379"]}, to: {spec.backend.etcd.endpoints: ["http://b:2379", "http://a:2379"]}}
 - {name: the same members by TLS, base: etcd, from: {spec.purpose: Correctness, spec.backend.etcd.endpoints: ["http://a:2379"]}, to: {spec.backend.etcd.endpoints: ["https://a:2379"], spec.backend.etcd.tls: {}}}
 
+# --- bucket ---
+- {name: another folder, base: bucket, from: {spec.purpose: Correctness}, to: {spec.backend.bucket.url: "s3://locks/other"}, field: spec.backend}
+- {name: another endpoint, base: bucket, from: {spec.purpose: Correctness}, to: {spec.backend.bucket.endpoint: "http://minio"}, field: spec.backend}
+- {name: a corrected region, base: bucket, from: {spec.purpose: Correctness}, to: {spec.backend.bucket.region: eu-west-1}}
+
 # --- zookeeper ---
 - {name: another ensemble, base: zookeeper, from: {spec.purpose: Correctness, spec.backend.zookeeper.servers: ["a:2181"]}, to: {spec.backend.zookeeper.servers: ["b:2181"]}, field: spec.backend}
 - {name: another chroot, base: zookeeper, from: {spec.purpose: Correctness}, to: {spec.backend.zookeeper.chroot: /other}, field: spec.backend}

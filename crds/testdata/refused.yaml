@@ -141,8 +141,15 @@
 - {name: chroot with a slash at its end, base: zookeeper, set: {spec.backend.zookeeper.chroot: /pawl/}, field: spec.backend.zookeeper.chroot, message: must match, by: schema}
 - {name: chroot with dots, base: zookeeper, set: {spec.backend.zookeeper.chroot: /a/../b}, field: spec.backend.zookeeper.chroot, message: must not have a segment, by: rule}
 - {name: chroot of the server, base: zookeeper, set: {spec.backend.zookeeper.chroot: /zookeeper/pawl}, field: spec.backend.zookeeper.chroot, message: which ZooKeeper keeps for itself, by: rule}
-- {name: long session, base: zookeeper, set: {spec.backend.zookeeper.sessionTimeout: 301s, spec.lease.ttl: 6m, spec.lease.maxTtl: 6m}, field: spec.backend.zookeeper.sessionTimeout, message: must be between 1s and 5m, by: rule}
-- {name: ttl below the session, base: zookeeper, set: {spec.lease.ttl: 5s}, field: spec.lease.ttl, message: must be at least backend.zookeeper.sessionTimeout, by: rule}
+- {name: short ttl on zookeeper, base: zookeeper, set: {spec.lease.ttl: 500ms}, field: spec.lease.ttl, message: must be at least 1s with zookeeper, by: rule}
+
+# --- bucket ---
+- {name: bucket by https, base: bucket, set: {spec.backend.bucket.url: "https://locks/pawl"}, field: spec.backend.bucket.url, message: "must be s3://bucket/prefix", by: rule}
+- {name: endpoint without a scheme, base: bucket, set: {spec.backend.bucket.endpoint: "minio:9000"}, field: spec.backend.bucket.endpoint, message: "must be http://host:port", by: rule}
+- {name: endpoint with password, base: bucket, set: {spec.backend.bucket.endpoint: "http://u:p@minio"}, field: spec.backend.bucket.endpoint, message: "must not contain a password", by: rule}
+- {name: endpoint at the metadata service, base: bucket, set: {spec.backend.bucket.endpoint: "http://169.254.169.254"}, field: spec.backend.bucket.endpoint, message: "or a metadata service", by: rule}
+- {name: tls to a plain endpoint, base: bucket, set: {spec.backend.bucket.endpoint: "http://minio", spec.backend.bucket.tls: {}}, field: spec.backend.bucket.tls, message: "needs an https:// endpoint", by: rule}
+- {name: short ttl on a bucket, base: bucket, set: {spec.lease.ttl: 4s}, field: spec.lease.ttl, message: "must be at least 5s with bucket", by: rule}
 
 # --- kubernetes ---
 - {name: short ttl on kubernetes, base: kubernetes, set: {spec.lease.ttl: 4s}, field: spec.lease.ttl, message: must be at least 5s with kubernetes, by: rule}

@@ -8,7 +8,8 @@ use std::path::Path;
 use pawl_crds::parse;
 
 /// Every backend that is included in this release, by the name of its file.
-const BUILT: [&str; 10] = [
+const BUILT: [&str; 11] = [
+    "bucket.yaml",
     "etcd.yaml",
     "kubernetes.yaml",
     "memory.yaml",

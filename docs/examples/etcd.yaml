@@ -1,4 +1,4 @@
-# Locks in an etcd cluster: safe, with one lease for all locks of a sidecar. Every member is listed, so that another one
+# Locks in an etcd cluster: safe, with one renewal for all locks of a sidecar. Every member is listed, so that another one
 # serves when one is down. The Secret `etcd` in the same namespace has `username`, `password` and `ca.crt`.
 apiVersion: pawl.dev/v1alpha1
 kind: LockPolicy

@@ -9,7 +9,6 @@ spec:
   backend:
     zookeeper:
       servers: ["zookeeper-0.zookeeper:2181", "zookeeper-1.zookeeper:2181", "zookeeper-2.zookeeper:2181"]
-      sessionTimeout: 10s
       credentialsSecretRef:
         name: zookeeper
   lease:

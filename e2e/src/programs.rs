@@ -16,7 +16,7 @@ pub fn kubernetes() -> PathBuf {
     root.join(var_os(FOLDER).map_or_else(|| KUBERNETES.into(), PathBuf::from))
 }
 
-/// The path of a program: of this workspace, built with the running one; of Kubernetes; or installed on the machine.
+/// The path of a program: of this workspace, built with the running one; of Kubernetes; a server of buckets; or installed on the machine.
 pub fn find(name: &str) -> Option<PathBuf> {
     let running = current_exe().unwrap_or_default();
     // A test runs in a folder below that of the programs.
@@ -24,7 +24,7 @@ pub fn find(name: &str) -> Option<PathBuf> {
     let installed = var_os("PATH").unwrap_or_default();
     let system = ["/usr/sbin", "/sbin"].map(PathBuf::from);
     built
-        .chain([kubernetes()])
+        .chain([kubernetes(), kubernetes().join("../../buckets/bin")])
         .chain(split_paths(&installed))
         .chain(system)
         .map(|folder| folder.join(name))

@@ -1,6 +1,7 @@
 //! Real servers for tests: on free ports of the loopback interface, each with its own folder. They always end with the
 //! test process.
 
+pub mod bucket;
 pub mod certs;
 pub mod clock;
 pub mod cluster;

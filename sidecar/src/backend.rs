@@ -4,6 +4,8 @@
 //! own; none knows a `LockPolicy`. What each guarantees and what not is in `docs/backends.md`, and one conformance
 //! suite (`pawl_e2e::conformance`) holds them all to the same contract.
 
+pub use link::{Login, Source};
+pub(crate) use recorded::RECORD_FULL;
 pub use scope::Scope;
 
 /// Implements the calls of [`pawl_lock::Backend`] by the type's own async methods of the same names.
@@ -59,12 +61,15 @@ macro_rules! forward_calls {
 }
 
 mod backoff;
+pub mod bucket;
 pub mod etcd;
 mod hint;
 mod joint;
 pub mod kubernetes;
+mod link;
 pub mod memory;
 mod patience;
+mod pool;
 pub mod postgres;
 mod recorded;
 pub mod redis;

@@ -60,10 +60,7 @@ pub async fn measure(report: &mut Report, scratch: &Path) -> Result<(), Error> {
             json!({ "postgres": { "url": url, "mode": "Row" } }),
         ),
         ("etcd", json!({ "etcd": { "endpoints": [etcd.url()] } })),
-        (
-            "ZooKeeper",
-            json!({ "zookeeper": { "servers": servers, "sessionTimeout": "2s" } }),
-        ),
+        ("ZooKeeper", json!({ "zookeeper": { "servers": servers } })),
     ];
     for (engine, backend) in &engines {
         for (name, end) in [

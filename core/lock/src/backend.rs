@@ -1,8 +1,8 @@
 //! The contract of a backend: one trait for all of them.
 //!
 //! The contract fits very different servers: a script in Redis, a majority of Redis nodes, a session lock or a row in
-//! Postgres, a lease and a transaction in etcd, ephemeral sequential nodes in ZooKeeper, a compared `resourceVersion`
-//! in Kubernetes, a map in memory. They share the *attempt*: named by a [`HoldId`], it is requested, may wait in a
+//! Postgres, a [record](crate::record) in every server that
+//! compares and swaps. They share the *attempt*: named by a [`HoldId`], it is requested, may wait in a
 //! queue, becomes a hold, is renewed, and is released.
 //!
 //! # Rules for every method

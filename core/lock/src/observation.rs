@@ -72,6 +72,13 @@ impl<K: PartialEq, V: PartialEq> Observations<K, V> {
         }
     }
 
+    /// Since when the part has had this value; none if it had another one when it was last observed.
+    pub fn unchanged_since(&self, part: &K, value: &V) -> Option<Instant> {
+        let mut observed = self.observed.iter();
+        let same = observed.find(|observed| observed.part == *part && observed.value == *value);
+        same.map(|observed| observed.since)
+    }
+
     /// Since when the part has had its current value; none if the object did not have it when it was last observed.
     pub fn since(&self, part: &K) -> Option<Instant> {
         let mut observed = self.observed.iter();

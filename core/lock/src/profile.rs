@@ -49,8 +49,6 @@ pub enum Expiry {
     Ttl,
     /// When another sidecar has seen it unchanged for its ttl, because the server does not count the time.
     Observed,
-    /// At the end of the sidecar's session with the server.
-    Session,
 }
 
 /// Keeps the wait after a lost event short, and costs one call a second for each key that a sidecar waits for.
@@ -98,14 +96,11 @@ impl Profile {
         expiry: Expiry::Observed,
         ..Self::POSTGRES
     };
-    /// `ZooKeeper`. A policy's ttl must also be at least the timeout of its session.
+    /// `ZooKeeper`. Each renewal waits for the disks of a majority.
     pub const ZOOKEEPER: Self = Self {
         name: "zookeeper",
-        expiry: Expiry::Session,
-        keeps_idle: false,
-        round_trips: 4,
-        exception: "its nodes are deleted by hand",
-        ..Self::POSTGRES
+        exception: "its nodes are edited or deleted, or a backup is restored",
+        ..Self::ETCD
     };
     /// Kubernetes Leases. Each renewal is a write to the API server, and so is each attempt of a waiter.
     pub const KUBERNETES: Self = Self {
@@ -114,8 +109,15 @@ impl Profile {
         poll: Duration::from_secs(5),
         expiry: Expiry::Observed,
         keeps_idle: false,
-        exception: "its Lease is edited or deleted",
+        exception: "its Lease is edited or deleted, or a backup is restored",
         ..Self::POSTGRES
+    };
+    /// A bucket of S3, Google Cloud Storage or Azure. It notifies no holder of a waiter, so no hold is kept idle.
+    pub const BUCKET: Self = Self {
+        name: "bucket",
+        poll: POLL,
+        exception: "its objects are edited, deleted or restored",
+        ..Self::KUBERNETES
     };
     /// The memory of one sidecar.
     pub const MEMORY: Self = Self {
@@ -149,7 +151,6 @@ impl fmt::Display for Expiry {
         f.write_str(match self {
             Self::Ttl => "at its ttl",
             Self::Observed => "a ttl after others see it",
-            Self::Session => "with its session",
         })
     }
 }

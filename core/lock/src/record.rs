@@ -12,31 +12,29 @@
 //! # Format
 //! JSON, see `docs/backends.md`. A record of a newer [`FORMAT`] is refused and never rewritten. Unknown fields are kept.
 
-use std::{cell::RefCell, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use serde_json::{Map, Value};
 
 use crate::{
-    BackendToken, FencingToken, HoldId, Instant, Owner,
-    backend::{
-        AcquireRequest, Acquired, Busy, FenceVerdict, Granted, Holder, Inspection, RenewRequest,
-        Renewed, Wanted,
-    },
-    lease::{Mode, Order},
-    observation::Observations,
+    FencingToken, HoldId, Key, Owner,
+    backend::{AcquireRequest, FenceVerdict},
+    lease::Mode,
 };
-use pulse::{Anchor, PulseId, Pulses, State};
+pub use draft::{Draft, Need, View};
+use pulse::Anchor;
 
+mod draft;
 mod form;
 pub mod pulse;
 
 /// The newest format that is understood.
 pub const FORMAT: u32 = 1;
-/// The most claims of a record, which then has about 120 kB.
-pub const MAX_CLAIMS: usize = 600;
-/// How far two readings of a wall clock for one instant may differ, in milliseconds.
-const CLOCK_ERROR: i64 = 50;
+/// The most claims of a record, which then has about 100 kB.
+pub const MAX_CLAIMS: usize = 500;
+/// The most bytes of a stored value. [`MAX_CLAIMS`] claims with the longest owners fit, and so do the annotations of a Lease.
+pub const MAX_BYTES: usize = 260_000;
 
 /// The record of one key.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
@@ -44,6 +42,8 @@ const CLOCK_ERROR: i64 = 50;
 pub struct Record {
     /// The format that it was written in.
     format: u32,
+    /// The key. Some servers know the record only by a hash of it.
+    pub key: String,
     /// A number that grows with each write, times 2^20, plus a random number. So no two writes are alike, and the larger one is
     /// newer. It begins with the wall clock, so that it is larger than that of a record which was deleted.
     pub revision: u64,
@@ -94,7 +94,7 @@ pub struct Claim {
     pub keep: Duration,
     /// [`Record::revision`] when its owner last wrote it.
     pub revision: u64,
-    /// Whether a release passed the key on to it. Its owner may be dead, so it lasts like a place until its owner writes it.
+    /// Whether a release passed the key on to it. Its owner may be dead, so it lasts no longer than a place until its owner writes it.
     #[serde(default, skip_serializing_if = "form::is_default")]
     pub is_given: bool,
     /// Whether its sidecar may keep it without a lease.
@@ -114,8 +114,7 @@ pub trait Form: Serialize + DeserializeOwned {
     /// # Errors
     /// [`Unreadable`].
     fn parse(value: &[u8]) -> Result<Self, Unreadable> {
-        form::check(value)?;
-        Ok(serde_json::from_slice(value)?)
+        form::parse(value)
     }
 
     /// The value to store.
@@ -138,73 +137,30 @@ pub enum Unreadable {
     /// It was not written by Pawl, or edited.
     #[error("it is not a record of Pawl: {0}")]
     Garbled(#[from] serde_json::Error),
+    /// It has more than [`MAX_BYTES`].
+    #[error("it is not a record of Pawl: it has {0} bytes, more than {MAX_BYTES}")]
+    Large(usize),
+    /// It was copied, or two keys have the same hash.
+    #[error("it belongs to the key {0:?}")]
+    OtherKey(String),
 }
 
 /// The reason why a record cannot be written.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum NoRoom {
     /// It has [`MAX_CLAIMS`].
-    #[error("{MAX_CLAIMS} sidecars hold the key or wait for it")]
+    #[error("{MAX_CLAIMS} sidecars hold the key or wait for it: ask again later, or use more keys")]
     Claims,
     /// The last token was granted.
     #[error("its tokens are used up")]
     Tokens,
 }
 
-/// The facts beside the record that a decision depends on.
-#[derive(Clone, Copy)]
-pub struct View<'a> {
-    /// The boot clock.
-    pub now: Instant,
-    /// The wall clock in milliseconds since 1970.
-    pub wall: i64,
-    /// Since when this process has seen each claim unchanged.
-    pub seen: &'a Observations<HoldId, u64>,
-    /// The pulses that this process knows.
-    pub pulses: &'a Pulses,
-    /// The highest token of deleted records.
-    pub floor: u64,
-    /// The pause between two writes of places that the server should have, however many wait. Half the time of a place passes
-    /// until it is written again.
-    pub pace: Duration,
-}
-
-/// A question about a pulse that must be answered before a decision counts.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Need {
-    /// Read it.
-    Look(PulseId),
-    /// Stop it, because it has not beaten for its ttl.
-    Stop(PulseId),
-}
-
-/// A record with the changes of one call.
-pub struct Draft<'a> {
-    /// The record as it will be.
-    pub record: Record,
-    view: View<'a>,
-    /// Whether it must be written.
-    pub is_changed: bool,
-    /// Whether a token was granted.
-    pub is_grant: bool,
-    /// The claims that this process writes.
-    pub written: Vec<HoldId>,
-    needs: RefCell<Vec<Need>>,
-}
-
-/// The end of a claim if nothing changes.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Life {
-    Until(Instant),
-    /// It expires at this instant. But its pulse must be stopped before the key is taken, because it could still beat.
-    Unstopped(Instant),
-    Over(Instant),
-}
-
 impl Default for Record {
     fn default() -> Self {
         Self {
             format: FORMAT,
+            key: String::new(),
             revision: 0,
             written_ms: 0,
             token: 0,
@@ -214,7 +170,12 @@ impl Default for Record {
     }
 }
 
-impl Form for Record {}
+impl Form for Record {
+    // Not the default method, so that it is compiled with this crate, which tests optimize.
+    fn parse(value: &[u8]) -> Result<Self, Unreadable> {
+        form::parse(value)
+    }
+}
 
 impl Record {
     /// The parts that are observed: each claim, by its last write.
@@ -252,395 +213,11 @@ impl Claim {
     }
 
     /// How long it lasts after a write.
-    const fn lasts(&self) -> Duration {
-        if self.is_held() && !self.is_given {
-            self.ttl
-        } else {
-            self.keep
-        }
-    }
-}
-
-impl<'a> Draft<'a> {
-    /// A draft without changes. `random` makes its revision unique.
-    pub fn new(record: Record, view: View<'a>, random: u64) -> Self {
-        let mut record = record;
-        let before = match record.revision >> 20 {
-            0 => u64::try_from(view.wall).unwrap_or(0),
-            number => number,
-        };
-        record.revision = (before + 1) << 20 | random & 0xf_ffff;
-        Self {
-            record,
-            view,
-            is_changed: false,
-            is_grant: false,
-            written: Vec::new(),
-            needs: RefCell::default(),
-        }
-    }
-
-    /// The questions that the decision left open. If there are any, it must be made again.
-    pub fn take_needs(&self) -> Vec<Need> {
-        self.needs.take()
-    }
-
-    /// [`crate::Backend::acquire`].
-    ///
-    /// # Errors
-    /// [`NoRoom`].
-    pub fn acquire(&mut self, request: &AcquireRequest) -> Result<Acquired, NoRoom> {
-        if let Some(index) = self.held(request.hold) {
-            let ttl = self.extended(index, request.ttl.as_duration());
-            let claim = &mut self.record.claims[index];
-            claim.ttl = ttl;
-            claim.owner = request.owner.clone();
-            self.write(index);
-            return self.granted(index);
-        }
-        if let Some(until) = self.obstacle(request) {
-            self.take_place(request);
-            return Ok(Acquired::Busy(self.busy(request, until)));
-        }
-        self.remove(|claim| claim.id == request.hold);
-        self.tidy();
-        self.record.token = self.next_token()?;
-        let mut claim = Claim::new(request, self.view.wall);
-        claim.token = self.record.token;
-        // Holders come first.
-        self.record.claims.insert(0, claim);
-        self.write(0);
-        self.granted(0)
-    }
-
-    fn granted(&mut self, index: usize) -> Result<Acquired, NoRoom> {
-        let claim = &self.record.claims[index];
-        let granted = Granted {
-            token: BackendToken::try_new(claim.token).map_err(|_| NoRoom::Tokens)?,
-            session: 0,
-            valid_for: None,
-            wanted: self.wanted(claim.mode).map(|(_, wanted)| wanted),
-        };
-        self.is_grant = true;
-        Ok(Acquired::Granted(granted))
-    }
-
-    fn busy(&self, request: &AcquireRequest, until: Instant) -> Busy {
-        let mut holders = self.record.claims.iter().filter(|claim| claim.is_held());
-        let holder = holders.find(|claim| self.is_alive(claim));
-        Busy {
-            holder: holder.map(|claim| self.shown(claim)),
-            ahead: u32::try_from(self.ahead(request).count()).ok(),
-            retry_in: Some(until.saturating_since(self.view.now)),
-        }
-    }
-
-    /// When the last obstacle to the attempt ends if nothing changes; `None` if there is none.
-    fn obstacle(&self, request: &AcquireRequest) -> Option<Instant> {
-        let conflicts = |claim: &&Claim| !request.mode.is_compatible(claim.mode);
-        let claims = self.record.claims.iter();
-        let holders = claims.filter(|claim| claim.is_held() && claim.id != request.hold);
-        let holder = holders.clone().filter(conflicts);
-        let holder = holder.filter_map(|claim| self.blocks_until(claim)).max();
-        let quiet = || {
-            let lost = holders.filter_map(|claim| match self.life(claim) {
-                Life::Over(end) => Some(end.saturating_add(request.lock_delay)),
-                Life::Until(_) | Life::Unstopped(_) => None,
-            });
-            lost.filter(|end| *end > self.view.now).max()
-        };
-        // Without an order, new shared holders would keep an exclusive waiter from the key for ever.
-        let is_ordered = request.order == Order::Fifo || request.mode == Mode::Shared;
-        let place = || {
-            let mut ahead = self.ahead(request).filter(|_| is_ordered);
-            self.blocks_until(ahead.find(conflicts)?)
-        };
-        holder.or_else(quiet).or_else(place)
-    }
-
-    /// The living places before the one that the attempt has or would take, oldest first.
-    fn ahead(&self, request: &AcquireRequest) -> impl Iterator<Item = &Claim> {
-        let own = self.arrival(request).map(|since| (since, request.hold));
-        let places = self.record.claims.iter().filter(|claim| !claim.is_held());
-        places.filter(move |place| {
-            own.is_none_or(|own| (place.since_ms, place.id) < own) && self.is_alive(place)
-        })
-    }
-
-    /// When the caller of the attempt arrived; `None` if it does not wait. A place may become older, not younger.
-    fn arrival(&self, request: &AcquireRequest) -> Option<i64> {
-        let age = i64::try_from(request.place?.age.as_millis()).unwrap_or(i64::MAX);
-        let asked = self.view.wall.saturating_sub(age);
-        let place = self.record.claim(request.hold);
-        let place = place.filter(|claim| !claim.is_held());
-        Some(place.map_or(asked, |place| place.since_ms.min(asked)))
-    }
-
-    /// Writes the place of the attempt, or removes it if the attempt does not wait. A place that was written a short while ago is
-    /// left as it is.
-    fn take_place(&mut self, request: &AcquireRequest) {
-        let Some(since_ms) = self.arrival(request) else {
-            self.remove(|claim| claim.id == request.hold && !claim.is_held());
-            return;
-        };
-        let mut place = Claim::new(request, since_ms);
-        let places = self.record.claims.iter().filter(|claim| !claim.is_held());
-        let others = u32::try_from(places.clone().count()).unwrap_or(u32::MAX);
-        place.keep = place.keep.max(self.view.pace * 2 * others);
-        let mut places = places.filter(|other| other.id == place.id && other.mode == place.mode);
-        let is_fresh = |old: &Claim| {
-            let left = self.left(old);
-            // The next request arrives after a third of the time.
-            left > old.keep.min(place.keep) / 2 && old.since_ms <= since_ms + CLOCK_ERROR
-        };
-        if places.next().is_some_and(is_fresh) {
-            return;
-        }
-        self.remove(|claim| claim.id == request.hold);
-        let order = (place.since_ms, place.id);
-        let is_before = |other: &Claim| other.is_held() || (other.since_ms, other.id) < order;
-        let index = self.record.claims.partition_point(is_before);
-        self.record.claims.insert(index, place);
-        self.write(index);
-    }
-
-    /// [`crate::Backend::renew`]. The hold refers to the pulse of this process from now on, if there is one.
-    ///
-    /// # Errors
-    /// [`NoRoom::Tokens`].
-    pub fn renew(&mut self, request: &RenewRequest) -> Result<Renewed, NoRoom> {
-        let Some(index) = self.held(request.hold) else {
-            return Ok(Renewed::NotOwner);
-        };
-        if request.is_token_wanted {
-            self.record.token = self.next_token()?;
-        }
-        let ttl = self.extended(index, request.ttl.as_duration());
-        let (token, claim) = (self.record.token, &mut self.record.claims[index]);
-        let token = request.is_token_wanted.then_some(token);
-        claim.ttl = ttl;
-        claim.token = token.unwrap_or(claim.token);
-        claim.owner = request.owner.clone();
-        claim.pulse = self.view.pulses.anchor(ttl);
-        self.write(index);
-        Ok(Renewed::Extended {
-            wanted: self.wanted(request.mode).map(|(_, wanted)| wanted),
-            token: token.and_then(|token| BackendToken::try_new(token).ok()),
-            valid_for: None,
-        })
-    }
-
-    /// Removes a hold. Answers whether it was held. An expired one stays, so that others see that it was lost.
-    pub fn release(&mut self, id: HoldId) -> bool {
-        let held = self.held(id);
-        if let Some(index) = held {
-            self.record.claims.remove(index);
-            self.is_changed = true;
-        }
-        held.is_some()
-    }
-
-    /// Gives a free key to the first place of the queue, so that its sidecar need not ask. It must be an exclusive one: a
-    /// shared hold serves several leases, and its sidecar must know that the token was made after they were asked for.
-    ///
-    /// # Errors
-    /// [`NoRoom::Tokens`].
-    pub fn pass_on(&mut self) -> Result<(), NoRoom> {
-        let claims = &self.record.claims;
-        // A lost holder may have a lock delay, which only the waiter knows.
-        if claims.iter().any(Claim::is_held) {
-            return Ok(());
-        }
-        let first = claims.iter().position(|claim| self.is_alive(claim));
-        let Some(first) = first.filter(|first| claims[*first].mode == Mode::Exclusive) else {
-            return Ok(());
-        };
-        let token = self.next_token()?;
-        let mut claim = self.record.claims.remove(first);
-        // Its owner counts the time from its last request, which was answered before this write.
-        claim.token = token;
-        claim.since_ms = self.view.wall;
-        claim.revision = self.record.revision;
-        claim.is_given = true;
-        self.record.claims.insert(0, claim);
-        self.record.token = token;
-        (self.is_changed, self.is_grant) = (true, true);
-        Ok(())
-    }
-
-    /// Removes whatever an attempt has. It changes the record in any case, so that calls in flight find another version.
-    pub fn abandon(&mut self, id: HoldId) {
-        self.remove(|claim| claim.id == id);
-        self.is_changed = true;
-    }
-
-    /// Removes the expired claims, also those of processes whose pulse is silent.
-    pub fn end_silent(&mut self) {
-        for claim in &self.record.claims {
-            self.blocks_until(claim);
-        }
-        self.tidy();
-    }
-
-    /// Removes the expired claims.
-    fn tidy(&mut self) {
-        let mut claims = std::mem::take(&mut self.record.claims);
-        let before = claims.len();
-        claims.retain(|claim| !matches!(self.life(claim), Life::Over(_)));
-        self.is_changed |= claims.len() < before;
-        self.record.claims = claims;
-    }
-
-    /// [`crate::Backend::inspect`].
-    pub fn inspect(&self) -> Inspection {
-        let claims = self.record.claims.iter();
-        let (holders, waiters): (Vec<_>, Vec<_>) = claims
-            .filter(|claim| self.is_alive(claim))
-            .partition(|claim| claim.is_held());
-        Inspection {
-            holders: holders.into_iter().map(|claim| self.shown(claim)).collect(),
-            waiters: u32::try_from(waiters.len()).unwrap_or(u32::MAX),
-        }
-    }
-
-    /// The oldest waiter that a hold in this mode blocks.
-    pub fn wanted(&self, mode: Mode) -> Option<(HoldId, Wanted)> {
-        let places = self.record.claims.iter().filter(|claim| !claim.is_held());
-        let mut blocked = places.filter(|place| !place.mode.is_compatible(mode));
-        let place = blocked.find(|place| self.is_alive(place))?;
-        let wanted = Wanted {
-            mode: place.mode,
-            age: self.age(place.since_ms),
-        };
-        Some((place.id, wanted))
-    }
-
-    /// Whether an attempt that waits would get the key now.
-    pub fn is_turn(&self, request: &AcquireRequest) -> bool {
-        self.obstacle(request).is_none()
-    }
-
-    fn shown(&self, claim: &Claim) -> Holder {
-        Holder {
-            owner: claim.owner.clone(),
-            mode: claim.mode,
-            token: BackendToken::try_new(claim.token).ok(),
-            held_for: Some(self.age(claim.since_ms)),
-            expires_in: Some(self.left(claim)),
-            may_be_idle: claim.may_idle,
-        }
-    }
-
-    fn remove(&mut self, is_it: impl Fn(&Claim) -> bool) {
-        let before = self.record.claims.len();
-        self.record.claims.retain(|claim| !is_it(claim));
-        self.is_changed |= self.record.claims.len() < before;
-    }
-
-    /// Notes that this process writes its claim.
-    fn write(&mut self, index: usize) {
-        let claim = &mut self.record.claims[index];
-        claim.revision = self.record.revision;
-        claim.is_given = false;
-        // Only beats that are sent from now on show that it expired.
-        claim.pulse = claim
-            .pulse
-            .and_then(|anchor| self.view.pulses.again(anchor));
-        self.written.push(claim.id);
-        self.is_changed = true;
-    }
-
-    /// The index of a hold, unless it expired.
-    fn held(&self, id: HoldId) -> Option<usize> {
-        let is_it = |claim: &Claim| claim.id == id && claim.is_held() && self.is_alive(claim);
-        self.record.claims.iter().position(is_it)
-    }
-
-    /// At least `ttl`, and no less than the claim has: a late call must not undo a newer one.
-    fn extended(&self, index: usize, ttl: Duration) -> Duration {
-        let left = self.left(&self.record.claims[index]);
-        // Fractions of a millisecond are not stored.
-        ttl.max(left + Duration::from_millis(1))
-    }
-
-    /// Larger than the last one, whatever the clock says. It is not below the clock, so that tokens also increase after the
-    /// server was restored from an older state. A clock that is ahead of the year 2100 is ignored.
-    fn next_token(&self) -> Result<u64, NoRoom> {
-        let clock = u64::try_from(self.view.wall).unwrap_or(0);
-        let clock = clock.min(BackendToken::MAX.get() / 2);
-        let next = (self.record.token.max(self.view.floor) + 1).max(clock);
-        if next > BackendToken::MAX.get() {
-            return Err(NoRoom::Tokens);
-        }
-        Ok(next)
-    }
-
-    fn age(&self, since_ms: i64) -> Duration {
-        let age = self.view.wall.saturating_sub(since_ms);
-        Duration::from_millis(u64::try_from(age).unwrap_or(0))
-    }
-
-    fn left(&self, claim: &Claim) -> Duration {
-        match self.life(claim) {
-            Life::Until(end) => end.saturating_since(self.view.now),
-            Life::Unstopped(_) | Life::Over(_) => Duration::ZERO,
-        }
-    }
-
-    fn is_alive(&self, claim: &Claim) -> bool {
-        matches!(self.life(claim), Life::Until(_))
-    }
-
-    /// When a claim that is in the way ends. Its pulse must be stopped if only that keeps it in the way.
-    fn blocks_until(&self, claim: &Claim) -> Option<Instant> {
-        match (self.life(claim), claim.pulse) {
-            (Life::Unstopped(end), Some(anchor)) => {
-                let mut needs = self.needs.borrow_mut();
-                needs.retain(|need| *need != Need::Look(anchor.id));
-                drop(needs);
-                self.need(Need::Stop(anchor.id));
-                Some(end)
-            }
-            (Life::Until(end) | Life::Unstopped(end), _) => Some(end),
-            (Life::Over(_), _) => None,
-        }
-    }
-
-    fn life(&self, claim: &Claim) -> Life {
-        let View { now, pulses, .. } = self.view;
-        let seen = self.view.seen.since(&claim.id).unwrap_or(now);
-        let own = seen.saturating_add(claim.lasts());
-        let by = |end| {
-            if end > now {
-                Life::Until(end)
-            } else {
-                Life::Over(end)
-            }
-        };
-        let Some(anchor) = claim.pulse else {
-            return by(own);
-        };
-        if pulses.is_old(anchor.id, now) {
-            self.need(Need::Look(anchor.id));
-        }
-        match pulses.state(anchor.id) {
-            State::Unknown => Life::Until(own.max(now.saturating_add(claim.lasts()))),
-            // The claim was written before a beat that expired, so it expired too.
-            State::Stopped { beats, ttl, at } if beats > anchor.beats && ttl >= claim.lasts() => {
-                Life::Over(at)
-            }
-            State::Stopped { .. } => by(own),
-            State::Beats { since, ttl, is_own } => match by(own.max(since.saturating_add(ttl))) {
-                Life::Over(end) if !is_own => Life::Unstopped(end),
-                life => life,
-            },
-        }
-    }
-
-    fn need(&self, need: Need) {
-        let mut needs = self.needs.borrow_mut();
-        if !needs.contains(&need) {
-            needs.push(need);
+    pub fn lasts(&self) -> Duration {
+        match (self.is_held(), self.is_given) {
+            (true, false) => self.ttl,
+            (true, true) => self.ttl.min(self.keep),
+            (false, _) => self.keep,
         }
     }
 }
@@ -651,6 +228,8 @@ impl<'a> Draft<'a> {
 #[serde(rename_all = "camelCase")]
 pub struct Fence {
     format: u32,
+    /// The key.
+    pub key: String,
     highest: u64,
     /// When it was written, in milliseconds since 1970.
     pub written_ms: i64,
@@ -661,6 +240,7 @@ impl Form for Fence {}
 impl Fence {
     /// Compares a token with the highest one so far. Returns the fence to store, if that must change.
     pub fn present(
+        key: &Key,
         known: Option<&Self>,
         token: FencingToken,
         wall: i64,
@@ -671,6 +251,7 @@ impl Fence {
             _ => {
                 let fence = Self {
                     format: FORMAT,
+                    key: key.to_string(),
                     highest: token.get(),
                     written_ms: wall,
                 };
@@ -697,6 +278,26 @@ impl Sweep {
         Self {
             format: FORMAT,
             written_ms: wall,
+        }
+    }
+}
+
+/// The highest token of deleted records.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Floor {
+    format: u32,
+    /// All later grants have larger tokens.
+    pub token: u64,
+}
+
+impl Form for Floor {}
+
+impl Floor {
+    /// A floor at this token.
+    pub const fn at(token: u64) -> Self {
+        Self {
+            format: FORMAT,
+            token,
         }
     }
 }

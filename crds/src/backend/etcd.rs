@@ -1,4 +1,4 @@
-//! etcd, by leases and transactions.
+//! etcd.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};

@@ -1,11 +1,11 @@
-//! `ZooKeeper`, by ephemeral sequential nodes.
+//! `ZooKeeper`.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::address::{self, MAX_ADDRESS, Port};
 use crate::rule::{At, Rule, Ruled};
-use crate::{ApiDuration, SecretRef, Tls};
+use crate::{SecretRef, Tls};
 
 /// `ZooKeeper` 3.5 or newer.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
@@ -24,10 +24,6 @@ pub struct Zookeeper {
     #[serde(default = "default_chroot")]
     #[schemars(length(min = 2, max = 200), regex(pattern = "^(/[A-Za-z0-9._-]+)+$"))]
     pub chroot: String,
-    /// How long the server waits for a silent sidecar before it frees its keys. 1s to 5m, at most lease.ttl; the server
-    /// itself allows 2 to 20 of its ticks, usually 4s to 40s. Default 10s.
-    #[serde(default = "default_session_timeout")]
-    pub session_timeout: ApiDuration,
     /// Secret whose keys username and password are used to log in (digest). Absent: none. Re-read when it changes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub credentials_secret_ref: Option<SecretRef>,
@@ -41,10 +37,6 @@ fn default_chroot() -> String {
     "/pawl".to_owned()
 }
 
-fn default_session_timeout() -> ApiDuration {
-    ApiDuration::from_secs(10)
-}
-
 impl Ruled for Zookeeper {
     fn rules() -> Vec<Rule<Self>> {
         let mut rules = address::rules(
@@ -53,19 +45,14 @@ impl Ruled for Zookeeper {
             "must be host:port each",
             |zookeeper: &Self| zookeeper.servers.iter().map(String::as_str).collect(),
         );
-        rules.extend([
+        rules.push(
             Rule::never_matching(
                 At::One("chroot"),
                 "(/[.][.]?(/|$)|^/zookeeper(/|$))",
                 "must not have a segment . or .. and not lie below /zookeeper, which ZooKeeper keeps for itself",
                 |zookeeper: &Self| vec![zookeeper.chroot.as_str()],
             ),
-            Rule::within(
-                "sessionTimeout",
-                ApiDuration::from_secs(1)..=ApiDuration::from_secs(300),
-                |zookeeper: &Self| Some(zookeeper.session_timeout),
-            ),
-        ]);
+);
         rules
     }
 }

@@ -6,7 +6,7 @@ use pawl_crds::{LockPolicy, parse, validate};
 use pawl_lock::profile::Profile;
 
 /// The kinds of servers, by the name of their example: the section about each, its name and its profile.
-const SERVERS: [(&str, &str, &str, Profile); 10] = [
+const SERVERS: [(&str, &str, &str, Profile); 11] = [
     ("memory", "memory", "`memory`", Profile::MEMORY),
     ("redis", "redis", "`redis`", Profile::REDIS),
     (
@@ -42,6 +42,7 @@ const SERVERS: [(&str, &str, &str, Profile); 10] = [
         "`kubernetes`",
         Profile::KUBERNETES,
     ),
+    ("bucket", "bucket", "`bucket`", Profile::BUCKET),
 ];
 const START: &str = "<!-- Made from the profiles of the backends by the test `definition`; PAWL_BLESS=1 renews it. -->\n\n";
 const END: &str = "\n<!-- The end of what is made. -->\n";
@@ -78,11 +79,7 @@ fn tables() -> String {
         assert_eq!(chosen.kind().as_str(), profile.name, "{example}");
         let orders = orders(&policy);
         assert_eq!(orders.contains("Fifo"), profile.is_queued, "{example}");
-        let ttl = if profile.name == Profile::ZOOKEEPER.name {
-            "its session".to_owned()
-        } else {
-            policy.spec.backend.min_ttl().to_string()
-        };
+        let ttl = policy.spec.backend.min_ttl();
         let name = format!("[{name}](#{section})");
         let Profile {
             class,

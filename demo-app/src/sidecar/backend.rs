@@ -246,7 +246,7 @@ fn zookeeper(rest: &str) -> Result<Backend, BackendError> {
         .split(',')
         .map(|s| address(s, 2181))
         .collect::<Result<_, _>>()?;
-    let mut spec = json!({ "servers": servers, "sessionTimeout": "4s" });
+    let mut spec = json!({ "servers": servers });
     if !chroot.is_empty() {
         spec["chroot"] = format!("/{chroot}").into();
     }
@@ -355,7 +355,7 @@ mod tests {
             parsed("etcd://a:2379,b").spec,
             json!({"endpoints": ["http://a:2379", "http://b:2379"]})
         );
-        let ensemble = json!({"servers": ["a:2181"], "sessionTimeout": "4s", "chroot": "/x"});
+        let ensemble = json!({"servers": ["a:2181"], "chroot": "/x"});
         assert_eq!(parsed("zookeeper://a/x").spec, ensemble);
     }
 

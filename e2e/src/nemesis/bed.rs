@@ -13,6 +13,7 @@ use super::{
 };
 use crate::{
     server::{
+        bucket::{self, BucketServer},
         cluster::RedisClusterSet,
         etcd::{EtcdServer, cluster::EtcdCluster},
         kubernetes::{Access, KubernetesServer},
@@ -40,6 +41,7 @@ pub(super) enum Servers {
     Etcd(EtcdCluster),
     Zookeeper(ZookeeperEnsemble),
     Kubernetes(KubernetesServer),
+    Bucket(BucketServer),
 }
 
 /// A sidecar, its policies, and its proxies to the servers.
@@ -121,6 +123,7 @@ impl Servers {
             Backend::Zookeeper => {
                 Self::Zookeeper(ZookeeperEnsemble::start(Duration::from_millis(500), 10))
             }
+            Backend::Bucket => Self::Bucket(BucketServer::minio(None)),
             Backend::Kubernetes => Self::Kubernetes(KubernetesServer::start()),
         }
     }
@@ -138,6 +141,7 @@ impl Servers {
             Self::Postgres(server, None) => vec![server.port()],
             Self::Etcd(cluster) => cluster.members().iter().map(EtcdServer::port).collect(),
             Self::Zookeeper(ensemble) => ensemble.ports(),
+            Self::Bucket(server) => vec![server.port()],
             Self::Kubernetes(server) => vec![server.port()],
         }
     }
@@ -162,6 +166,9 @@ impl Pod {
             // As the injector sets it: SIGTERM releases no lease of a policy for `Correctness`. The workers go on, so
             // the exception for `Efficiency` would show as a violation.
             environment.push(("PAWL_ON_TERM", OsString::from("release")));
+        }
+        if backend == Backend::Bucket {
+            environment.extend(bucket::IDENTITY.map(|(name, value)| (name, value.into())));
         }
         if let Servers::Kubernetes(server) = servers {
             let verbs = ["get", "list", "watch", "create", "update", "delete"];
@@ -268,7 +275,11 @@ fn spec(backend: Backend, links: &[Proxy]) -> Value {
             json!({ "etcd": { "endpoints": urls } })
         }
         Backend::Zookeeper => {
-            json!({ "zookeeper": { "servers": addresses(links), "sessionTimeout": "2s" } })
+            json!({ "zookeeper": { "servers": addresses(links) } })
+        }
+        Backend::Bucket => {
+            let endpoint = format!("http://127.0.0.1:{}", links[0].port());
+            json!({ "bucket": { "url": bucket::URL, "region": bucket::REGION, "endpoint": endpoint } })
         }
         Backend::Kubernetes => json!({ "kubernetes": {} }),
     }

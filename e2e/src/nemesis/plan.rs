@@ -32,6 +32,8 @@ pub enum Backend {
     Zookeeper,
     /// Leases of an API server.
     Kubernetes,
+    /// A bucket of MinIO.
+    Bucket,
 }
 
 /// Faults of sidecars, servers and the connections between them.
@@ -111,7 +113,7 @@ impl Plan {
     /// order.
     pub fn strict(backend: Backend, seed: u64) -> Self {
         // Each fault takes longer with ttls of five seconds and more.
-        let most = if backend == Backend::Kubernetes {
+        let most = if matches!(backend, Backend::Kubernetes | Backend::Bucket) {
             5
         } else {
             usize::MAX
@@ -153,7 +155,7 @@ impl Plan {
 
 impl Backend {
     /// All backends.
-    pub const ALL: [Self; 10] = [
+    pub const ALL: [Self; 11] = [
         Self::Redis,
         Self::Sentinel,
         Self::Cluster,
@@ -164,6 +166,7 @@ impl Backend {
         Self::Etcd,
         Self::Zookeeper,
         Self::Kubernetes,
+        Self::Bucket,
     ];
 
     /// Whether its policies are for `Efficiency`.
@@ -187,19 +190,23 @@ impl Backend {
             Self::Etcd => "etcd",
             Self::Zookeeper => "zookeeper",
             Self::Kubernetes => "kubernetes",
+            Self::Bucket => "bucket",
         }
     }
 
     /// Whether its rounds run only if it is named: a round with Leases takes longer than all others, and one with many servers
     /// would take time from the others.
     pub const fn is_optional(self) -> bool {
-        matches!(self, Self::Kubernetes | Self::Sentinel | Self::Cluster)
+        matches!(
+            self,
+            Self::Kubernetes | Self::Bucket | Self::Sentinel | Self::Cluster
+        )
     }
 
     /// The ttl of its policies.
     pub const fn ttl(self) -> Duration {
         match self {
-            Self::Kubernetes => Duration::from_secs(5),
+            Self::Kubernetes | Self::Bucket => Duration::from_secs(5),
             // A call may wait for replicas for half a second, so a silent connection is noticed later.
             Self::Sentinel | Self::Cluster => Duration::from_secs(3),
             _ => Duration::from_secs(2),
@@ -209,7 +216,7 @@ impl Backend {
     /// The longest ttl that its policies allow.
     pub const fn max_ttl(self) -> Duration {
         match self {
-            Self::Kubernetes => Duration::from_secs(7),
+            Self::Kubernetes | Self::Bucket => Duration::from_secs(7),
             _ => Duration::from_secs(4),
         }
     }
@@ -263,7 +270,7 @@ impl Backend {
             ],
             Self::Etcd => &[RestartServer, CrashServer, IsolateServer, RevokeLeases],
             Self::Zookeeper => &[RestartServer, CrashServer, IsolateServer, MovePolicy],
-            Self::Kubernetes => &[RestartServer, MovePolicy],
+            Self::Kubernetes | Self::Bucket => &[RestartServer, MovePolicy],
         });
         faults
     }

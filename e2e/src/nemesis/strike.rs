@@ -244,6 +244,7 @@ impl Servers {
             Self::Etcd(cluster) => cluster.members().iter().for_each(EtcdServer::pause),
             Self::Zookeeper(ensemble) => ensemble.members().iter().for_each(ZookeeperServer::pause),
             Self::Kubernetes(server) => server.pause(),
+            Self::Bucket(server) => server.signal(Signal::STOP),
             Self::Sentinel(_) | Self::Cluster(_) => {}
         }
     }
@@ -257,6 +258,7 @@ impl Servers {
                 ensemble.members().iter().for_each(ZookeeperServer::resume);
             }
             Self::Kubernetes(server) => server.resume(),
+            Self::Bucket(server) => server.signal(Signal::CONT),
             Self::Sentinel(_) | Self::Cluster(_) => {}
         }
     }
@@ -274,6 +276,7 @@ impl Servers {
             Self::Etcd(cluster) => cluster.crash_and_restart_all(),
             Self::Zookeeper(ensemble) => ensemble.crash_and_restart_all(),
             Self::Kubernetes(server) => server.crash_and_restart(),
+            Self::Bucket(server) => server.crash_and_restart(),
             Self::Sentinel(_) | Self::Cluster(_) => {}
         }
     }

@@ -7,6 +7,7 @@ mod redis;
 mod redlock;
 
 mod test_all {
+    mod bucket;
     mod kubernetes;
     mod zookeeper;
 }

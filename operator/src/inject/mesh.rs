@@ -168,6 +168,10 @@ pub(super) fn backend_ports(policy: &LockPolicy) -> BTreeSet<u16> {
         Chosen::Postgres(postgres) => ports(&[&postgres.url]),
         Chosen::Etcd(etcd) => ports(&texts(&etcd.endpoints)),
         Chosen::Zookeeper(zookeeper) => ports(&texts(&zookeeper.servers)),
+        Chosen::Bucket(bucket) => match bucket.endpoint.as_deref() {
+            Some(url) if url.starts_with("http://") => [port(url, 80)].into(),
+            url => ports(&[url.unwrap_or_default()]),
+        },
         Chosen::Kubernetes(_) => [default].into(),
         Chosen::Memory(_) => BTreeSet::new(),
     }
@@ -184,7 +188,7 @@ const fn default_port(backend: BackendKind) -> u16 {
         BackendKind::Etcd => 2379,
         BackendKind::Zookeeper => 2181,
         // Pods reach the API server through the Service `kubernetes`.
-        BackendKind::Kubernetes | BackendKind::Memory => HTTPS,
+        BackendKind::Kubernetes | BackendKind::Bucket | BackendKind::Memory => HTTPS,
     }
 }
 

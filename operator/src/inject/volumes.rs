@@ -127,6 +127,7 @@ fn named(policy: &LockPolicy) -> (Option<&SecretRef>, Option<&Tls>) {
         Some(Chosen::Postgres(b)) => (b.credentials_secret_ref.as_ref(), b.tls.as_ref()),
         Some(Chosen::Etcd(b)) => (b.credentials_secret_ref.as_ref(), b.tls.as_ref()),
         Some(Chosen::Zookeeper(b)) => (b.credentials_secret_ref.as_ref(), b.tls.as_ref()),
+        Some(Chosen::Bucket(b)) => (b.credentials_secret_ref.as_ref(), b.tls.as_ref()),
         Some(Chosen::Kubernetes(_) | Chosen::Memory(_)) | None => (None, None),
     }
 }

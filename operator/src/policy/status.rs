@@ -132,27 +132,13 @@ fn accepted(
         );
         return Finding::new(Some(false), reasons::CONFLICT, message);
     }
-    // Sidecars with these reasons can never accept this version of the policy, so `Accepted` is false, not only
+    // Sidecars without its Secrets can never accept this version of the policy, so `Accepted` is false, not only
     // `Propagated`.
     let is_hopeless = |report: &&PolicyReport| {
-        let hopeless = [reasons::SECRET_MISSING, reasons::BACKEND_NOT_BUILT];
-        report.read == Some(generation) && hopeless.contains(&report.accepted.reason.as_str())
+        report.read == Some(generation) && report.accepted.reason == reasons::SECRET_MISSING
     };
-    if let Some(finding) = majority(pods, |report| &report.accepted, is_hopeless) {
-        return finding;
-    }
-    // Sidecars of a later release may serve it: once one has read it, its word counts.
-    let is_read = reports(pods).any(|(_, report)| report.read == Some(generation));
-    match validated.unserved {
-        Some(backend) if !is_read => Finding::new(
-            Some(false),
-            reasons::BACKEND_NOT_BUILT,
-            format!(
-                "sidecars of this release do not serve {backend}: see docs/backends.md for those they do"
-            ),
-        ),
-        _ => Finding::new(Some(true), reasons::VALID, ""),
-    }
+    majority(pods, |report| &report.accepted, is_hopeless)
+        .unwrap_or_else(|| Finding::new(Some(true), reasons::VALID, ""))
 }
 
 fn backend_ready(pods: &[BoundPod]) -> Finding {

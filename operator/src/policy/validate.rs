@@ -14,8 +14,6 @@ pub struct Validated {
     pub backend: Option<BackendKind>,
     /// Why the policy is not delivered. Sidecars keep the last good version.
     pub fault: Option<String>,
-    /// Its backend, if the sidecars of this release do not serve it.
-    pub unserved: Option<&'static str>,
 }
 
 /// Validates a policy.
@@ -29,13 +27,11 @@ pub fn validate(policy: &ObservedPolicy) -> Validated {
             Validated {
                 backend: parsed.spec.backend.chosen().map(pawl_crds::Chosen::kind),
                 fault,
-                unserved: parsed.spec.backend.unserved(),
             }
         }
         Err(fault) => Validated {
             backend: None,
             fault: Some(fault),
-            unserved: None,
         },
     }
 }

@@ -96,6 +96,8 @@ codes! {
     Unknown = SERVICE_UNAVAILABLE "unknown" "The backend did not answer: it is not known whether the call had its effect",
     /// The backend has no room for more.
     BackendFull = SERVICE_UNAVAILABLE "backend_full" "The backend has no room for more",
+    /// The record of the key has no room for another sidecar.
+    RecordFull = SERVICE_UNAVAILABLE "record_full" "Too many sidecars hold the key or wait for it",
     /// The credentials, rights or addresses of the backend are wrong.
     Config = SERVICE_UNAVAILABLE "config" "The backend's configuration is at fault",
     /// The TLS connection to the backend fails.

@@ -226,6 +226,7 @@ fn lease_code(error: &LeaseError) -> Code {
 /// says whether the call may have had its effect.
 fn backend_code(error: &BackendError) -> Code {
     match error.category() {
+        Category::Full if error.reason() == Some(crate::backend::RECORD_FULL) => Code::RecordFull,
         Category::Full => Code::BackendFull,
         Category::Config => Code::Config,
         Category::Tls => Code::Tls,

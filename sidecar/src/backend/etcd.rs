@@ -25,14 +25,15 @@ use pawl_lock::{
 };
 use tokio::time::timeout;
 
+pub use super::Login;
 use super::recorded::{
     Recorded,
     cache::Cache,
-    store::{Name, Put, Store, Stored, Written},
+    store::{Name, Page, Put, Store, Stored, Written},
 };
 use base::Base;
-pub use config::{EtcdConfig, Login};
-use connection::{Connections, Link};
+pub use config::EtcdConfig;
+use connection::{Cluster, Connections, Link};
 use dial::Endpoint;
 use proto::{
     Compare, DeleteRequest, Done, Header, KeyValue, LeaseGrantRequest, LeaseResponse, Op,
@@ -89,7 +90,10 @@ impl Etcd {
         let endpoints = Endpoint::parse_all(&config.endpoints)?;
         let clock = config.clock.clone();
         let store = EtcdStore {
-            connections: Arc::new(Connections::new(config.clone(), endpoints)),
+            connections: Arc::new(Connections::new(Cluster {
+                config: config.clone(),
+                endpoints,
+            })),
             reads: Reads::new(),
             trust: Trust::default(),
             max_ttl: AtomicU32::new(config.max_ttl.as_millis()),
@@ -106,13 +110,13 @@ impl EtcdStore {
     /// restored meanwhile. A member that does not answer that is left for the next one.
     async fn link(&self) -> Result<Arc<Link>, BackendError> {
         let mut last = None;
-        for _ in 0..=self.connections.members() {
+        for _ in 0..=self.config.endpoints.len() {
             let link = self.connections.link().await?;
             let mut greeted = self.link.lock().await;
             if std::ptr::eq(greeted.as_ptr(), Arc::as_ptr(&link)) && !self.trust.has_news() {
                 return Ok(link);
             }
-            if !link.is_usable() {
+            if !self.connections.is_usable(&link) {
                 continue;
             }
             let answer = timeout(self.connections.step(), self.greet(&link)).await;
@@ -129,13 +133,13 @@ impl EtcdStore {
             ) {
                 return Err(error);
             }
-            self.connections.leave(&link);
-            last = Some((link, error));
+            link.leave();
+            last = Some(error);
         }
-        let Some((link, error)) = last else {
+        let Some(error) = last else {
             return Err(errors::silent("all endpoints"));
         };
-        self.connections.failed(&link, &error);
+        self.connections.failed(&error);
         Err(error)
     }
 
@@ -155,6 +159,7 @@ impl EtcdStore {
             if base.is_of(header.cluster_id) && !is_restored {
                 return Ok(());
             }
+            self.refuse_old_keys(link).await?;
             let mut writes = vec![base.put(header.cluster_id, 0)];
             if is_restored {
                 let ttl = self.longest_ttl();
@@ -176,6 +181,23 @@ impl EtcdStore {
             Outcome::NotApplied,
             message,
         ))
+    }
+
+    /// An error if the scope has keys from before the lock record. Their holders would not be excluded.
+    async fn refuse_old_keys(&self, link: &Link) -> Result<(), BackendError> {
+        let prefix = format!("pawl/{}|", self.config.scope);
+        let read = RangeRequest {
+            limit: 1,
+            ..RangeRequest::of(name::range(prefix.clone()))
+        };
+        let found: RangeResponse = self.connections.call_on(link, RANGE, read).await?;
+        if found.kvs.is_empty() {
+            return Ok(());
+        }
+        let message = format!(
+            "etcd has locks of this policy in an earlier format; stop the sidecars that use them, then remove them: etcdctl del --prefix '{prefix}'"
+        );
+        Err(BackendError::refused(Category::Config, message).with_reason("VersionUnsupported"))
     }
 
     /// A lease that ends `ttl` after the server received the request.
@@ -246,8 +268,16 @@ impl EtcdStore {
 
 impl Store for EtcdStore {
     const PROFILE: Profile = Profile::ETCD;
-    const PACE: Duration = Duration::from_millis(125);
-    const IS_LOCAL: bool = false;
+
+    fn note_ttl(&self, ttl: Duration) {
+        self.connections.note_ttl(ttl);
+    }
+
+    fn removal(&self, name: &Name) -> String {
+        let key = name::stored(&self.config.scope, name);
+        let key = String::from_utf8_lossy(&key).replace('\'', r"'\''");
+        format!("etcdctl del '{key}'")
+    }
 
     async fn read(&self, name: &Name) -> Result<Option<Stored>, BackendError> {
         let link = self.link().await?;
@@ -322,9 +352,10 @@ impl Store for EtcdStore {
         self.keep_watching(cache).await;
     }
 
-    async fn list(&self, after: Option<&Name>) -> Result<Vec<(Name, Stored)>, BackendError> {
+    async fn list(&self, from: Option<String>) -> Result<Page, BackendError> {
+        let after = from.and_then(|from| name::parse(&self.config.scope, from.as_bytes()));
         let link = self.link().await?;
-        for range in name::ranges_after(&self.config.scope, after) {
+        for range in name::ranges_after(&self.config.scope, after.as_ref()) {
             let read = RangeRequest {
                 limit: PAGE,
                 ..RangeRequest::of(range)
@@ -335,11 +366,12 @@ impl Store for EtcdStore {
                 Some((name, stored(kv)))
             });
             let records: Vec<_> = records.collect();
-            if !records.is_empty() {
-                return Ok(records);
+            if let Some((last, _)) = records.last() {
+                let next = String::from_utf8(name::stored(&self.config.scope, last)).ok();
+                return Ok(Page { records, next });
             }
         }
-        Ok(Vec::new())
+        Ok(Page::default())
     }
 
     async fn delete(&self, records: Vec<(Name, Version)>, floor: u64) -> Result<(), BackendError> {
@@ -430,11 +462,7 @@ fn read_by(step: Option<proto::ResponseOp>) -> Option<Vec<KeyValue>> {
 }
 
 fn stored(kv: KeyValue) -> Stored {
-    Stored {
-        value: kv.value,
-        version: version(kv.mod_revision),
-        age: Duration::ZERO,
-    }
+    Stored::new(kv.value, version(kv.mod_revision))
 }
 
 fn version(revision: i64) -> Version {

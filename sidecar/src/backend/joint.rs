@@ -123,18 +123,7 @@ async fn all_of_this_turn<Q>(requests: &Mutex<Vec<Q>>) -> Vec<Q> {
 
 /// The same error for each of several requests. The first one has its cause.
 pub(super) fn for_each<A>(error: BackendError, requests: usize) -> Vec<Result<A, BackendError>> {
-    let (category, outcome, message) = (error.category(), error.outcome(), error.to_string());
-    let reason = error.reason();
-    let copy = |_| {
-        let error = BackendError::new(category, outcome, message.clone());
-        Err(match reason {
-            Some(reason) => error.with_reason(reason),
-            None => error,
-        })
-    };
-    let mut errors = vec![Err(error)];
-    errors.extend((1..requests).map(copy));
-    errors
+    std::iter::repeat_n(error, requests).map(Err).collect()
 }
 
 #[cfg(test)]

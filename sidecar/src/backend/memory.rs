@@ -28,7 +28,7 @@ use super::{
     recorded::{
         Recorded,
         cache::Cache,
-        store::{Name, Put, Store, Stored, Written},
+        store::{Name, Page, Put, Store, Stored, Written},
     },
 };
 
@@ -121,8 +121,15 @@ impl State {
 
 impl Store for Local {
     const PROFILE: Profile = Profile::MEMORY;
-    const PACE: Duration = Duration::ZERO;
     const IS_LOCAL: bool = true;
+
+    fn pace(&self) -> Duration {
+        Duration::ZERO
+    }
+
+    fn removal(&self, _: &Name) -> String {
+        "restart the sidecar".to_owned()
+    }
 
     async fn read(&self, name: &Name) -> Result<Option<Stored>, BackendError> {
         Ok(self.records.state.lock().get(name, self.clock.now()))
@@ -192,13 +199,16 @@ impl Store for Local {
         }
     }
 
-    async fn list(&self, after: Option<&Name>) -> Result<Vec<(Name, Stored)>, BackendError> {
+    async fn list(&self, from: Option<String>) -> Result<Page, BackendError> {
         let now = self.clock.now();
         let state = self.records.state.lock();
-        let names = state.records.keys().filter(|name| Some(*name) > after);
-        let page = names.take(PAGE);
-        let page = page.filter_map(|name| Some((name.clone(), state.get(name, now)?)));
-        Ok(page.collect())
+        let first = from.and_then(|from| from.parse().ok()).unwrap_or(0);
+        let names = state.records.keys().skip(first).take(PAGE);
+        let records = names.filter_map(|name| Some((name.clone(), state.get(name, now)?)));
+        Ok(Page {
+            records: records.collect(),
+            next: (first + PAGE < state.records.len()).then(|| (first + PAGE).to_string()),
+        })
     }
 
     async fn delete(&self, records: Vec<(Name, Version)>, floor: u64) -> Result<(), BackendError> {

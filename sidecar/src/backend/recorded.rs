@@ -1,4 +1,5 @@
-//! One lock algorithm for every server that writes a value only if its version still stands: etcd, and the memory of this process.
+//! One lock algorithm for every server that writes a value only if its version still stands: etcd, ZooKeeper, Kubernetes, a
+//! bucket, and the memory of this process.
 //!
 //! The decisions are in [`pawl_lock::record`]. This module has the loop around them: take the record from the [cache], or
 //! read it, decide, and write it if nothing has changed. A [`Store`] is what differs from server to server.
@@ -14,40 +15,51 @@ use std::{collections::HashMap, pin::Pin, sync::Arc, time::Duration};
 
 use futures::future::try_join_all;
 use parking_lot::Mutex;
+use pawl_crds::conditions::reasons;
 use pawl_kit::clock::Clock;
 use pawl_lock::{
     Backend, BackendError, FencingToken, HoldId, Instant, Key, Ttl,
     backend::{
         AbandonRequest, Abandoned, AcquireRequest, Acquired, Category, Events, FenceVerdict,
-        Finding, Inspection, Outcome, Profile, ReleaseRequest, Released, RenewRequest, Renewed,
+        Finding, Inspection, Outcome, Profile, ReleaseRequest, Released,
     },
-    record::{Draft, Fence, Form as _, Need, NoRoom, Unreadable, Version, pulse::Beat},
+    record::{Draft, Fence, Form as _, Need, NoRoom, Unreadable, Version},
 };
-use tokio::time::{sleep, timeout};
+use tokio::{
+    sync::Semaphore,
+    time::{sleep, timeout},
+};
 
 use super::sink::EventSubscription;
 use cache::{Cache, Decided, Moment, Snapshot};
 use store::{Name, Put, Store, Stored, Written};
-use watches::NEVER;
 
 pub(super) mod cache;
+pub(super) mod floor;
+mod renew;
 pub(super) mod store;
 mod sweep;
 pub(super) mod watches;
 
+/// The reason of the error for a record without room, which has a code of its own in the API.
+pub(crate) const RECORD_FULL: &str = "record_full";
 /// How often one call is decided anew while others write the same record.
 const MAX_TRIES: u32 = 40;
 /// How often one call asks for pulses. Each round answers all questions of a decision.
 const MAX_LOOKS: u32 = 20;
 /// The bounds of the pause before the next try.
 const PAUSE: (Duration, Duration) = (Duration::from_millis(1), Duration::from_millis(50));
-/// How often holds are looked for that nobody renews any more, and the limit for the release of one.
+/// How often holds are looked for that nobody renews any more.
 const TIDY: Duration = Duration::from_millis(500);
+/// The limit for the release of such a hold.
+const TIDY_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A backend on a store of records.
 pub struct Recorded<S> {
     store: S,
     cache: Cache,
+    /// See [`Store::MAX_CALLS`].
+    calls: Semaphore,
     /// One beat at a time for each ttl, which all renewals share that wait for it.
     beating: Mutex<HashMap<Duration, Arc<tokio::sync::Mutex<()>>>>,
 }
@@ -58,6 +70,7 @@ impl<S: Store> Recorded<S> {
         Self {
             store,
             cache: Cache::new(clock, !S::IS_LOCAL),
+            calls: Semaphore::new(S::MAX_CALLS),
             beating: Mutex::default(),
         }
     }
@@ -78,7 +91,7 @@ impl<S: Store> Recorded<S> {
             now: self.now(),
             wall: self.store.wall(),
             floor,
-            pace: S::PACE,
+            pace: self.store.pace(),
         }
     }
 
@@ -91,16 +104,20 @@ impl<S: Store> Recorded<S> {
         mut act: impl FnMut(&mut Draft<'_>) -> Result<T, NoRoom>,
     ) -> Result<(T, u64), BackendError> {
         let name = Name::Lock(key.clone());
+        let _turn = self.calls.acquire().await;
         // A record that is not known usually does not exist. The write finds out.
         let mut known = self.cache.latest(key);
         let (mut is_fresh, mut looks) = (false, 0);
+        if S::READS_FIRST && known.is_none() {
+            (known, is_fresh) = (self.read(key, &name).await?, true);
+        }
         for tries in 0..MAX_TRIES {
             let floor = self.store.floor().await?;
             let moment = self.moment(floor);
             let decided = self.cache.decide(key, known.as_ref(), moment, &mut act);
             let decided = decided.map_err(|why| {
                 let message = format!("the lock {key} cannot be written: {why}");
-                BackendError::new(Category::Full, Outcome::NotApplied, message)
+                BackendError::refused(Category::Full, message).with_reason(RECORD_FULL)
             })?;
             match decided {
                 Decided::Needs(_) if looks == MAX_LOOKS => break,
@@ -131,11 +148,11 @@ impl<S: Store> Recorded<S> {
                         Written::Done(version) => {
                             let revision = record.revision;
                             let known = Some(Snapshot { record, version });
-                            self.cache.saw(key, known, self.now());
+                            self.cache.saw(key, known, self.now(), moment.now);
                             return Ok((answer, revision));
                         }
                         Written::Found(current) if tries == 0 => {
-                            known = self.note(key, current)?;
+                            known = self.note(key, current, moment.now)?;
                         }
                         Written::Found(_) | Written::Changed => {
                             // Others write during the pause, so the answered record would cause another conflict.
@@ -156,19 +173,26 @@ impl<S: Store> Recorded<S> {
     }
 
     async fn read(&self, key: &Key, name: &Name) -> Result<Option<Snapshot>, BackendError> {
+        let asked = self.now();
         let read = self.store.read(name).await;
-        self.note(
-            key,
-            read.map_err(|error| error.with_outcome(Outcome::NotApplied))?,
-        )
+        let read = read.map_err(|error| error.with_outcome(Outcome::NotApplied))?;
+        self.note(key, read, asked)
     }
 
-    fn note(&self, key: &Key, stored: Option<Stored>) -> Result<Option<Snapshot>, BackendError> {
+    /// Notes the record that the server answered to a request that was sent at `asked`.
+    fn note(
+        &self,
+        key: &Key,
+        stored: Option<Stored>,
+        asked: Instant,
+    ) -> Result<Option<Snapshot>, BackendError> {
         let age = stored.as_ref().map_or(Duration::ZERO, |stored| stored.age);
-        let known = stored.as_ref().map(Snapshot::parse).transpose();
-        let known = known.map_err(|why| unreadable(&format!("the record of {key}"), &why))?;
+        let known = stored
+            .map(|stored| Snapshot::parse(key, &stored))
+            .transpose();
+        let known = known.map_err(|why| unreadable(&self.store, &Name::Lock(key.clone()), &why))?;
         let at = self.now().saturating_sub(age);
-        self.cache.saw(key, known.clone(), at);
+        self.cache.saw(key, known.clone(), at, asked);
         Ok(known)
     }
 
@@ -179,7 +203,7 @@ impl<S: Store> Recorded<S> {
         self.cache.watch_pulse(id);
         let saw = |stored: &Stored| {
             let saw = self.cache.saw_pulse(id, stored);
-            saw.map_err(|why| unreadable("the pulse of a holder", &why))
+            saw.map_err(|why| unreadable(&self.store, &name, &why))
         };
         let is_missing = match need {
             Need::Stop(_) => false,
@@ -195,75 +219,19 @@ impl<S: Store> Recorded<S> {
         let Some(stop) = stop else {
             return Ok(());
         };
-        let put = Put {
-            name: &name,
-            value: stop.beat.value(),
-            version: stop.version.as_ref(),
-            floor: self.store.floor().await?,
-            is_grant: false,
-            lock: None,
-        };
+        let floor = self.store.floor().await?;
+        let put = Put::of(&name, stop.beat.value(), stop.version.as_ref(), floor);
         let current = match self.store.write(put).await? {
-            Written::Done(version) => Some(Stored {
-                value: stop.beat.value(),
-                version,
-                age: Duration::ZERO,
-            }),
+            Written::Done(version) => Some(Stored::new(stop.beat.value(), version)),
             Written::Found(current) => current,
             Written::Changed => self.store.read(&name).await?,
         };
         current.as_ref().map_or(Ok(()), saw)
     }
 
-    /// Extends all holds that refer to the pulse of this process for `ttl`. Answers whether it did: if not, the pulse was
-    /// silent for too long or was stopped, and the holds must be written one by one.
-    async fn beat(&self, ttl: Duration) -> Result<bool, BackendError> {
-        let asked = self.now();
-        let gate = Arc::clone(self.beating.lock().entry(ttl).or_default());
-        let _turn = gate.lock().await;
-        if self.cache.pulses(|pulses| pulses.has_beaten(ttl, asked)) {
-            return Ok(true);
-        }
-        let mut is_alive = true;
-        while is_alive {
-            let (now, wall) = (self.now(), self.store.wall());
-            let random = (self.cache.random)();
-            let next = self
-                .cache
-                .pulses(|pulses| pulses.beat(ttl, now, wall, random));
-            let Some(next) = next else {
-                return Ok(false);
-            };
-            let name = Name::Pulse(next.id);
-            let put = Put {
-                name: &name,
-                value: next.beat.value(),
-                version: next.version.as_ref(),
-                floor: self.store.floor().await?,
-                is_grant: true,
-                lock: None,
-            };
-            let current = match self.store.write(put).await? {
-                Written::Done(version) => {
-                    self.cache
-                        .pulses(|pulses| pulses.beaten(&next, version, now));
-                    return Ok(true);
-                }
-                Written::Found(current) => current,
-                Written::Changed => self.store.read(&name).await?,
-            };
-            let found = current.and_then(|stored| {
-                let beat = Beat::parse(&stored.value).ok()?;
-                Some((beat, stored.version))
-            });
-            is_alive = self
-                .cache
-                .pulses(|pulses| pulses.was_refused(&next, found, now));
-        }
-        Ok(false)
-    }
-
     async fn acquire(&self, request: &AcquireRequest) -> Result<Acquired, BackendError> {
+        self.store.admit().await?;
+        self.store.note_ttl(request.ttl.as_duration());
         self.cache.asks(request);
         let changed = self.change(&request.key, |draft| draft.acquire(request));
         let (acquired, revision) = changed.await?;
@@ -283,60 +251,11 @@ impl<S: Store> Recorded<S> {
         }
     }
 
-    async fn renew(&self, request: &RenewRequest) -> Result<Renewed, BackendError> {
-        let (key, hold) = (&request.key, request.hold);
-        let ttl = request.ttl.as_duration();
-        let asked = self.now();
-        let until = if S::IS_LOCAL {
-            NEVER
-        } else {
-            asked.saturating_add(ttl)
-        };
-        if !S::IS_LOCAL {
-            if let Some(ttl) = self.cache.pulse_of(request)
-                && self.beat(ttl).await?
-                && self.is_still_held(request, ttl).await?
-            {
-                self.cache.renewed(key, hold, 0, until);
-                return Ok(Renewed::Extended {
-                    wanted: self.cache.wanted(key, request.mode, self.moment(0)),
-                    token: None,
-                    valid_for: None,
-                });
-            }
-            // The record refers to a pulse that beats. If this one ended, the next call begins another.
-            if !self.beat(ttl).await? {
-                self.beat(ttl).await?;
-            }
-        }
-        let renewed = self.change(key, |draft| draft.renew(request)).await;
-        let (renewed, revision) = renewed?;
-        match renewed {
-            Renewed::NotOwner => self.cache.leaves(key, hold),
-            Renewed::Extended { .. } => self.cache.renewed(key, hold, revision, until),
-        }
-        Ok(renewed)
-    }
-
-    /// Whether the record still has a hold that a pulse extends. Somebody may have deleted it, and the watch may have missed
-    /// that, so the record is read if the server has not shown it for two thirds of the ttl.
-    async fn is_still_held(
-        &self,
-        request: &RenewRequest,
-        ttl: Duration,
-    ) -> Result<bool, BackendError> {
-        let since = self.now().saturating_sub(ttl / 3 * 2);
-        if !self.cache.was_shown(&request.key, since) {
-            let name = Name::Lock(request.key.clone());
-            self.read(&request.key, &name).await?;
-        }
-        Ok(self.cache.pulse_of(request).is_some())
-    }
-
     async fn release(&self, request: &ReleaseRequest) -> Result<Released, BackendError> {
         // Before the write, so that the missing hold is not taken for a loss.
-        self.cache.leaves(&request.key, request.hold);
+        self.cache.releases(&request.key, request.hold);
         if let Some(next) = &request.next {
+            self.store.admit().await?;
             self.cache.asks(next);
         }
         let mut was_owner = false;
@@ -360,6 +279,7 @@ impl<S: Store> Recorded<S> {
             }
             changed => changed?,
         };
+        self.cache.leaves(&request.key, request.hold);
         let next = request.next.as_ref().zip(next);
         Ok(Released {
             was_owner,
@@ -383,27 +303,29 @@ impl<S: Store> Recorded<S> {
     }
 
     async fn inspect(&self, key: &Key) -> Result<Inspection, BackendError> {
+        self.store.admit().await?;
         let read = self.change(key, |draft| Ok(draft.inspect()));
         Ok(read.await?.0)
     }
 
     async fn fence(&self, key: &Key, token: FencingToken) -> Result<FenceVerdict, BackendError> {
+        self.store.admit().await?;
+        let _turn = self.calls.acquire().await;
         let name = Name::Fence(key.clone());
         let mut known: Option<(Fence, Version)> = None;
         for tries in 0..MAX_TRIES {
             let fence = known.as_ref().map(|(fence, _)| fence);
-            let (verdict, fence) = Fence::present(fence, token, self.store.wall());
+            let (verdict, fence) = Fence::present(key, fence, token, self.store.wall());
             let Some(fence) = fence else {
                 return Ok(verdict);
             };
-            let put = Put {
-                name: &name,
-                value: fence.value(),
-                version: known.as_ref().map(|(_, version)| version),
-                floor: self.store.floor().await?,
-                is_grant: false,
-                lock: None,
-            };
+            let floor = self.store.floor().await?;
+            let put = Put::of(
+                &name,
+                fence.value(),
+                known.as_ref().map(|(_, version)| version),
+                floor,
+            );
             let current = match self.store.write(put).await? {
                 Written::Done(_) => return Ok(verdict),
                 Written::Found(current) => current,
@@ -412,11 +334,14 @@ impl<S: Store> Recorded<S> {
                     self.store.read(&name).await?
                 }
             };
-            let parse = |stored: Stored| Ok((Fence::parse(&stored.value)?, stored.version));
+            let parse = |stored: Stored| match Fence::parse(&stored.value)? {
+                fence if fence.key == key.as_str() => Ok((fence, stored.version)),
+                fence => Err(Unreadable::OtherKey(fence.key)),
+            };
             known = current
                 .map(parse)
                 .transpose()
-                .map_err(|why| unreadable(&format!("the fence of {key}"), &why))?;
+                .map_err(|why| unreadable(&self.store, &name, &why))?;
         }
         let message = format!("too many programs present tokens for {key} at once");
         Err(BackendError::new(
@@ -435,7 +360,7 @@ impl<S: Store> Recorded<S> {
         loop {
             sleep(TIDY).await;
             for (key, hold) in self.cache.overdue() {
-                let removed = timeout(TIDY, self.remove(&key, hold)).await;
+                let removed = timeout(TIDY_TIMEOUT, self.remove(&key, hold)).await;
                 if let Ok(Err(error)) = removed {
                     tracing::debug!(%error, %key, "a hold cannot be released yet");
                 }
@@ -469,9 +394,23 @@ impl<S: Store> Backend for Recorded<S> {
     }
 }
 
-fn unreadable(what: &str, why: &Unreadable) -> BackendError {
-    let message = format!("{what} cannot be used: {why}");
-    BackendError::new(Category::Config, Outcome::NotApplied, message)
+/// The error for a record that is not used, with the remedy.
+pub(super) fn unreadable(store: &impl Store, name: &Name, why: &Unreadable) -> BackendError {
+    let what = match name {
+        Name::Lock(key) => format!("the record of {key}"),
+        Name::Fence(key) => format!("the fence of {key}"),
+        Name::Pulse(_) => "the pulse of a holder".to_owned(),
+        Name::Sweep | Name::Floor => "the record of the policy".to_owned(),
+    };
+    let remedy = match why {
+        Unreadable::Format(_) => String::new(),
+        _ => format!(
+            "; stop the programs that use it, then remove it: {}",
+            store.removal(name)
+        ),
+    };
+    let message = format!("{what} cannot be used: {why}{remedy}");
+    BackendError::refused(Category::Config, message).with_reason(reasons::VERSION_UNSUPPORTED)
 }
 
 #[cfg(test)]

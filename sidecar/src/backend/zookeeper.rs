@@ -1,340 +1,302 @@
-//! The backend `zookeeper`: ephemeral nodes below one node for each key.
+//! The backend `zookeeper`: records in ZooKeeper 3.5 or newer.
 //!
-//! # How it works
-//! * **One node a key** whose data is a [`record`]: the granted holds, the last token, the fence. Each attempt that holds
-//!   or waits has an ephemeral sequential child, whose name has the attempt's id, mode and age. One read shows holders and queue,
-//!   and an attempt whose answer was lost is found again.
-//! * **Compare on every write.** [`decide`] says what a call changes; record and children change in one `multi`, which
-//!   fails if the record has changed since it was read. It is then read and decided again, a bounded number of times.
-//! * **The session is the lease.** A hold ends with its child, and the child with the session. A holder relies on nine
-//!   tenths of the negotiated timeout, from before the last write to the node of its session. All holds of a sidecar share
-//!   these writes.
-//! * **The end of a child frees nothing early.** The session's node outlives the session. If a hold ended without a
-//!   release, others read there until when its holder may rely on it, and wait until then. So it does not matter why a
-//!   session ended, or which server knew of it.
-//! * **Its ttl** is measured by this sidecar, because its children last as long as its session ([`attempts`]).
-//! * **Wake-up** by watches: a waiter watches the child that it waits for, a holder the children of its key.
-//! * **Order.** The requests of a session are executed in their order, also across its connections. So one look settles
-//!   an abandonment.
-//! * **Token:** the last one and 1, never below the server's clock in milliseconds.
-//!
-//! # What it must not do
-//! * Close a session.
-//! * Begin another one before the server says that the old one has expired, or has gone back to an older state.
-//! * Rely on an answer to a read or a ping: a server gives it that was cut off from its ensemble.
+//! * **One persistent node a record**, `<chroot>/<scope>/<shard>/<name>`. No node is ephemeral, so the end of a session frees nothing.
+//! * **One transaction a write.** It also checks the scope's own node ([`session`]).
+//! * **A read follows a `sync`**, because a server that is cut off from its ensemble answers plain reads. A leader that was just
+//!   replaced may answer both. Such an old record delays a grant and never makes one, because each grant is a write.
 
-use std::{pin::Pin, sync::Arc, time::Duration};
+use std::{collections::HashMap, sync::Arc, time::Duration};
 
+use futures::{StreamExt as _, stream::FuturesUnordered};
+use pawl_kit::clock::Clock;
 use pawl_lock::{
-    Backend, BackendError, FencingToken, HoldId, Key, Ttl,
-    backend::{
-        AbandonRequest, Abandoned, AcquireRequest, Acquired, BackendEvent, Category, Events,
-        FenceVerdict, Finding, Inspection, Outcome, Profile, ReleaseRequest, Released,
-        RenewRequest, Renewed,
+    BackendError,
+    backend::{Finding, Profile},
+    record::{Floor, Form as _, Version},
+};
+
+use super::{
+    Login, Scope, Source,
+    backoff::FilesVersion,
+    link::{Link, Links},
+    recorded::{
+        Recorded,
+        cache::Cache,
+        store::{Name, Page, Put, Store, Stored, Written},
+        watches::{self, Watch},
     },
 };
-use tokio::time::sleep;
+use connection::Replies;
+use errors::Code;
+use session::{Ensemble, Root, SHARDS, Session};
+use wire::{Op, Reply};
 
-use super::sink::{EventSink, EventSubscription};
-use attempts::{Attempts, Calling};
-use claims::Claims;
-pub use config::{Credentials, CredentialsSource, Sweep, TlsSource, ZookeeperConfig};
-use decide::View;
-use link::{Link, Notice};
-use nodes::Changed;
-use record::Paths;
-use wire::Op;
-
-mod attempts;
 mod check;
-mod claims;
-mod config;
 mod connection;
-mod decide;
 mod dial;
 mod errors;
-mod extension;
-mod link;
-mod nodes;
-mod parents;
-mod record;
-mod sweep;
+mod session;
 mod wire;
 
+/// How many records are read or deleted at once in the background.
+const BATCH: usize = 100;
+
+/// The configuration of a [`Zookeeper`].
+#[derive(Clone)]
+pub struct ZookeeperConfig {
+    /// The servers of one ensemble, `host:port` each.
+    pub servers: Vec<String>,
+    /// The path below which all nodes are created.
+    pub chroot: String,
+    /// The login for the scheme `digest`, read before each connection.
+    pub login: Source<Option<Login>>,
+    /// TLS to the servers, read before each connection; `None` for plain text.
+    pub tls: Option<Source<Arc<rustls::ClientConfig>>>,
+    /// The version of the policy's secret files. While the login or a certificate is refused, another version causes the next attempt
+    /// at once.
+    pub files: FilesVersion,
+    /// Separates the keys of this policy from those of others.
+    pub scope: Scope,
+    /// How long the records of unused keys stay at least.
+    pub unused_after: Duration,
+    /// The clock.
+    pub clock: Clock,
+}
+
 /// A backend on one ensemble.
-pub struct Zookeeper {
-    config: ZookeeperConfig,
-    paths: Paths,
-    link: Link,
-    sink: Arc<EventSink>,
-    claims: Arc<Claims>,
-    attempts: Attempts,
+pub type Zookeeper = Recorded<ZookeeperStore>;
+
+/// The records of one scope in an ensemble.
+pub struct ZookeeperStore {
+    links: Links<Ensemble>,
 }
 
 impl Zookeeper {
     /// A backend that connects at its first call.
-    pub fn new(config: ZookeeperConfig) -> Self {
-        let paths = Paths::new(&config.chroot, &config.scope);
-        let (sink, claims) = (Arc::<EventSink>::default(), Arc::<Claims>::default());
-        let watcher = {
-            let (sink, claims, paths) = (Arc::clone(&sink), Arc::clone(&claims), paths.clone());
-            Arc::new(move |notification| {
-                if let Some(event) = claims.notified(&paths, &notification) {
-                    sink.send(event);
+    pub fn open(config: ZookeeperConfig) -> Self {
+        let mut config = config;
+        // Each server accepts a limited number of clients.
+        rand::seq::SliceRandom::shuffle(&mut config.servers[..], &mut rand::rng());
+        let scope = config
+            .scope
+            .as_str()
+            .replace('/', "%2F")
+            .replace('=', "%3D")
+            .replace(':', "%3A")
+            .replace('@', "%40");
+        let (root, clock) = (format!("{}/{scope}", config.chroot), config.clock.clone());
+        let links = Links::new(Ensemble { config, root });
+        Self::new(ZookeeperStore { links }, clock)
+    }
+}
+
+impl ZookeeperStore {
+    fn root(&self) -> String {
+        self.links.dial.root.clone()
+    }
+
+    fn path(&self, name: &Name) -> String {
+        let Ensemble { config, root } = &self.links.dial;
+        let short = name.short(&config.scope);
+        let shard = short.chars().last().filter(char::is_ascii_hexdigit);
+        format!("{root}/{}/{short}", shard.unwrap_or('0'))
+    }
+
+    async fn call(&self, link: &Link<Session>, ops: Vec<Op>) -> Result<Replies, BackendError> {
+        let answer = self.links.answered(link, link.connection.call(ops)).await;
+        answer.unwrap_or_else(|| Err(errors::broken(&link.connection.server)))
+    }
+
+    /// Reads a record after another operation on its path.
+    async fn read_after(
+        &self,
+        link: &Link<Session>,
+        first: fn(String) -> Op,
+        name: &Name,
+    ) -> Result<Option<Stored>, BackendError> {
+        let (root, path) = (link.root(), self.path(name));
+        let ops = vec![first(path.clone()), Op::GetData(path.clone())];
+        link.stored(root, &path, self.call(link, ops).await?.pop())
+    }
+
+    fn note_root(
+        &self,
+        link: &Link<Session>,
+        reply: Option<Result<Reply, Code>>,
+    ) -> Result<Root, BackendError> {
+        // The next connection creates the node anew, or logs in with a new password.
+        link.note_root(&self.root(), reply)
+            .inspect_err(|_| link.leave())
+    }
+
+    /// Reports changes until the connection ends. A watch reports one change, so it is set again with each read.
+    async fn watch_once(&self, cache: &Cache, failures: &mut u32) -> Result<(), BackendError> {
+        let link = &*self.links.link().await?;
+        let mut changes = link.connection.changes.lock().await;
+        cache.forget();
+        let (mut watched, mut reads) = (HashMap::new(), FuturesUnordered::new());
+        let read = |name: Name| async move {
+            let stored = self.read_after(link, Op::Watch, &name).await?;
+            cache.changed(&name, stored, self.wall());
+            Ok::<_, BackendError>(())
+        };
+        loop {
+            tokio::select! {
+                watch = cache.next_watch(), if reads.len() < BATCH => match watch {
+                    Watch::Begin(name, _) => {
+                        watched.insert(self.path(&name), name.clone());
+                        reads.push(read(name));
+                    }
+                    Watch::End(name) => drop(watched.remove(&self.path(&name))),
+                },
+                path = changes.recv() => match path {
+                    Some(path) => reads.extend(watched.get(&path).cloned().map(read)),
+                    None => return Ok(()),
+                },
+                Some(done) = reads.next() => {
+                    done?;
+                    *failures = 0;
                 }
-            })
+                () = link.is_left() => return Ok(()),
+            }
+        }
+    }
+}
+
+impl Store for ZookeeperStore {
+    const PROFILE: Profile = Profile::ZOOKEEPER;
+    // The server answers in order, so a beat waits for all calls that are under way.
+    const MAX_CALLS: usize = 512;
+
+    fn note_ttl(&self, ttl: Duration) {
+        self.links.note_ttl(ttl);
+    }
+
+    fn removal(&self, name: &Name) -> String {
+        format!("zkCli.sh delete {}", self.path(name))
+    }
+
+    async fn read(&self, name: &Name) -> Result<Option<Stored>, BackendError> {
+        let link = self.links.link().await?;
+        self.read_after(&link, Op::Sync, name).await
+    }
+
+    async fn write(&self, put: Put<'_>) -> Result<Written, BackendError> {
+        let link = self.links.link().await?;
+        let (root, path, data) = (link.root(), self.path(put.name), put.value);
+        let (write, next) = match put.version.map(|version| link.node_version(root, version)) {
+            Some(Some(version)) => (
+                Op::SetData {
+                    path: path.clone(),
+                    data,
+                    version,
+                },
+                version.wrapping_add(1),
+            ),
+            None if root.floor == put.floor => (
+                Op::Create {
+                    path: path.clone(),
+                    data,
+                    is_common: false,
+                },
+                0,
+            ),
+            _ => return Ok(Written::Changed),
         };
-        let notify = {
-            let (sink, claims) = (Arc::clone(&sink), Arc::clone(&claims));
-            Box::new(move |notice| {
-                if notice == Notice::Again {
-                    claims.reconnected();
-                }
-                sink.send(BackendEvent::Resync);
-            })
+        let check = Op::Check {
+            path: self.root(),
+            version: root.version,
         };
-        Self {
-            link: Link::new(config.clone(), paths.sessions(), watcher, notify),
-            paths,
-            sink,
-            claims,
-            attempts: Attempts::default(),
-            config,
+        let reads = || vec![Op::GetData(self.root()), Op::GetData(path.clone())];
+        let mut ops = vec![Op::Multi(vec![check, write])];
+        if put.version.is_none() {
+            // A record that is not known may exist.
+            ops.extend(reads());
+        }
+        let mut replies = self.call(&link, ops).await?;
+        match replies.remove(0) {
+            Ok(_) => return Ok(Written::Done(link.version(root, next))),
+            // A shard was deleted, which the next connection creates.
+            Err(Code::NO_NODE) if put.version.is_none() => link.leave(),
+            Err(code) if code.is_conflict() => {}
+            Err(code) => return Err(code.failure(&link.connection.server, &path)),
+        }
+        if replies.is_empty() {
+            replies = self.call(&link, reads()).await?;
+        }
+        let record = replies.pop();
+        let root = self.note_root(&link, replies.pop())?;
+        Ok(Written::Found(link.stored(root, &path, record)?))
+    }
+
+    async fn floor(&self) -> Result<u64, BackendError> {
+        Ok(self.links.link().await?.root().floor)
+    }
+
+    fn wall(&self) -> i64 {
+        self.links.dial.config.clock.wall().unix_millis()
+    }
+
+    async fn watch(&self, cache: &Cache) {
+        let mut failures = 0;
+        loop {
+            let ended = self.watch_once(cache, &mut failures).await;
+            watches::pause(&mut failures, ended).await;
         }
     }
 
-    /// Notes a call for an attempt.
-    fn call(&self, key: &Key, hold: HoldId, ttl: Duration) -> Result<Calling<'_>, BackendError> {
-        let until = self.config.clock.now().saturating_add(ttl);
-        self.attempts.call(key, hold, until).ok_or_else(|| {
-            let message = "the attempt was not renewed in time, and is being released";
-            BackendError::new(Category::Unavailable, Outcome::NotApplied, message)
-        })
-    }
-
-    fn call_for(&self, request: &AcquireRequest) -> Result<Calling<'_>, BackendError> {
-        let keep = request.place.map_or(Duration::ZERO, |place| place.keep);
-        let ttl = request.ttl.as_duration().max(keep);
-        self.call(&request.key, request.hold, ttl)
-    }
-
-    async fn acquire(&self, request: &AcquireRequest) -> Result<Acquired, BackendError> {
-        let _calling = self.call_for(request)?;
-        self.claims
-            .expects(&request.key, request.hold, request.mode);
-        let changed = self.change(&request.key, |view, plan| {
-            decide::acquire(view, request, plan)
-        });
-        match changed.await {
-            Ok(changed) => Ok(self.acquired(request, changed)),
-            Err(error) => {
-                if error.outcome() == Outcome::NotApplied {
-                    self.claims.ended(&request.key, request.hold);
-                }
-                Err(error)
+    async fn list(&self, from: Option<String>) -> Result<Page, BackendError> {
+        let link = self.links.link().await?;
+        let shard: u32 = from.and_then(|from| from.parse().ok()).unwrap_or(0);
+        let folder = format!("{}/{shard:x}", self.root());
+        let ops = vec![Op::Children(folder.clone()), Op::GetData(self.root())];
+        let mut replies = self.call(&link, ops).await?;
+        let root = self.note_root(&link, replies.pop())?;
+        let mut records = Vec::new();
+        if let Some(Ok(Reply::Children(children))) = replies.pop() {
+            for batch in children.chunks(BATCH) {
+                let reads = batch
+                    .iter()
+                    .map(|child| Op::GetData(format!("{folder}/{child}")));
+                let replies = self.call(&link, reads.collect()).await?;
+                records.extend(batch.iter().zip(replies).filter_map(|(child, reply)| {
+                    let stored = link.stored(root, &folder, Some(reply)).ok()??;
+                    let name = Name::of_short(&self.links.dial.config.scope, child, &stored.value)?;
+                    Some((name, stored))
+                }));
             }
         }
+        let next = (shard + 1 < SHARDS).then(|| (shard + 1).to_string());
+        Ok(Page { records, next })
     }
 
-    /// Completes the answer to an attempt with how long a hold lasts.
-    fn acquired(&self, request: &AcquireRequest, changed: Changed<Acquired>) -> Acquired {
-        let Changed { answer, view } = changed;
-        match answer {
-            Acquired::Granted(mut granted) => {
-                let now = self.config.clock.now();
-                self.claims.granted(&request.key, request.mode, &view, now);
-                granted.wanted = view.wanted(request.mode);
-                granted.valid_for = Some(self.valid_for(&view));
-                Acquired::Granted(granted)
-            }
-            Acquired::Busy(busy) => {
-                self.claims.ended(&request.key, request.hold);
-                if request.place.is_none() {
-                    self.attempts.settled(request.hold);
-                }
-                Acquired::Busy(busy)
-            }
+    async fn delete(&self, records: Vec<(Name, Version)>, floor: u64) -> Result<(), BackendError> {
+        let link = self.links.link().await?;
+        let root = link.root();
+        // The versions stay valid as long as the scope's node is changed by these deletions alone.
+        let mut version = root.version;
+        for batch in records.chunks(BATCH) {
+            let data = Floor::at(floor.max(root.floor)).value();
+            let mut parts = vec![Op::SetData {
+                path: self.root(),
+                data,
+                version,
+            }];
+            parts.extend(batch.iter().filter_map(|(name, version)| {
+                let (path, version) = (self.path(name), link.node_version(root, version)?);
+                Some(Op::Delete { path, version })
+            }));
+            let replies = self.call(&link, vec![Op::Multi(parts)]).await?;
+            version = version.wrapping_add(replies[0].is_ok().into());
         }
-    }
-
-    /// How long this sidecar can rely on its holds, as they were read.
-    fn valid_for(&self, view: &View) -> Duration {
-        view.until.saturating_since(self.config.clock.now())
-    }
-
-    async fn renew(&self, request: &RenewRequest) -> Result<Renewed, BackendError> {
-        let Ok(_calling) = self.call(&request.key, request.hold, request.ttl.as_duration()) else {
-            return Ok(Renewed::NotOwner);
-        };
-        if let Some(renewed) = self.renew_watched(request).await? {
-            return Ok(renewed);
-        }
-        let changed = self.change(&request.key, |view, plan| {
-            decide::renew(view, request, plan)
-        });
-        let Changed { answer, view, .. } = changed.await?;
-        match answer {
-            Renewed::Extended { token, .. } => {
-                let now = self.config.clock.now();
-                self.claims.renewed(&request.key, &view, now);
-                Ok(Renewed::Extended {
-                    token,
-                    wanted: view.wanted(request.mode),
-                    valid_for: Some(self.valid_for(&view)),
-                })
-            }
-            Renewed::NotOwner => {
-                self.claims.ended(&request.key, request.hold);
-                self.attempts.settled(request.hold);
-                Ok(Renewed::NotOwner)
-            }
-        }
-    }
-
-    /// Renews a hold without reading its key, if the watch on it is in place and others see the same as before. `None` if it has
-    /// to be read.
-    ///
-    /// The extension is one write for all holds of the session. If the hold's child was deleted before it was committed, the
-    /// notification arrives before the answer.
-    async fn renew_watched(&self, request: &RenewRequest) -> Result<Option<Renewed>, BackendError> {
-        if !self.claims.is_watched(request) {
-            return Ok(None);
-        }
-        let called = self.link.call_extending(Vec::new()).await?;
-        let Ok(extended) = called.extended else {
-            return Ok(None);
-        };
-        let now = self.config.clock.now();
-        let times = (now, extended.until);
-        Ok(self.claims.renewal(request, called.connection, times))
-    }
-
-    async fn release(&self, request: &ReleaseRequest) -> Result<Released, BackendError> {
-        self.claims.ended(&request.key, request.hold);
-        let _calling = match &request.next {
-            Some(next) => {
-                self.claims.expects(&next.key, next.hold, next.mode);
-                Some(self.call_for(next)?)
-            }
-            None => None,
-        };
-        let mut was_owner = false;
-        let changed = self.change(&request.key, |view, plan| {
-            // A repeated try may find that the first one released it.
-            was_owner |= decide::release(view, request.hold, plan);
-            let next = match &request.next {
-                Some(next) => Some(decide::acquire(view, next, plan)?),
-                None => None,
-            };
-            Ok(Released { was_owner, next })
-        });
-        let Changed {
-            answer: mut released,
-            view,
-        } = changed.await?;
-        self.attempts.settled(request.hold);
-        if let Some((next, answer)) = request.next.as_ref().zip(released.next.take()) {
-            let changed = Changed { answer, view };
-            released.next = Some(self.acquired(next, changed));
-        }
-        Ok(released)
-    }
-
-    async fn abandon(&self, request: &AbandonRequest) -> Result<Abandoned, BackendError> {
-        self.claims.ended(&request.key, request.hold);
-        let changed = self.change(&request.key, |view, plan| {
-            decide::release(view, request.hold, plan);
-            Ok(())
-        });
-        changed.await?;
-        self.attempts.settled(request.hold);
-        Ok(Abandoned::Settled)
-    }
-
-    async fn expire(&self, key: &Key, hold: HoldId) -> Result<(), BackendError> {
-        self.claims.ended(key, hold);
-        let changed = self.change(key, |view, plan| {
-            decide::expire(view, hold, plan);
-            Ok(())
-        });
-        changed.await?;
-        self.attempts.settled(hold);
         Ok(())
     }
 
-    /// Ends attempts whose ttl has passed. Never returns.
-    async fn keep_expiring(&self) {
-        loop {
-            sleep(self.config.session_timeout / 10).await;
-            for (key, hold) in self.attempts.overdue(self.config.clock.now()) {
-                if self.expire(&key, hold).await.is_err() {
-                    self.attempts.failed(hold);
-                }
-            }
-        }
-    }
-
-    async fn inspect(&self, key: &Key) -> Result<Inspection, BackendError> {
-        let (view, _) = self.read(&self.paths.key(key), false).await?;
-        Ok(decide::inspect(&view))
-    }
-
-    async fn fence(&self, key: &Key, token: FencingToken) -> Result<FenceVerdict, BackendError> {
-        let changed = self.change(key, |view, plan| Ok(decide::fence(view, token, plan)));
-        Ok(changed.await?.answer)
+    fn unused_after(&self) -> Duration {
+        self.links.dial.config.unused_after
     }
 
     async fn check(&self) -> Result<Vec<Finding>, BackendError> {
-        let path = self.paths.scope().to_owned();
-        self.look(vec![Op::Sync { path }]).await?;
-        check::findings(&self.link, &self.config).await
-    }
-
-    /// Tells the slots of held keys who waits for them. Never returns.
-    async fn keep_looking(&self) {
-        loop {
-            for key in self.claims.changed().await {
-                // After a failure the connection is made anew, and every held key is looked at again.
-                if let Ok((view, _)) = self.read(&self.paths.key(&key), true).await {
-                    let now = self.config.clock.now();
-                    for event in self.claims.asked(&key, &view, now) {
-                        self.sink.send(event);
-                    }
-                }
-            }
-        }
-    }
-}
-
-impl Backend for Zookeeper {
-    fn profile(&self) -> Profile {
-        Profile {
-            min_ttl: Ttl::nearest(self.config.session_timeout),
-            ..Profile::ZOOKEEPER
-        }
-    }
-
-    forward_calls!();
-
-    fn run(self: Arc<Self>, events: Arc<dyn Events>) -> Pin<Box<dyn Future<Output = ()> + Send>> {
-        let subscription = EventSubscription::new(Arc::clone(&self.sink), events);
-        Box::pin(async move {
-            let _subscription = subscription;
-            tokio::join!(
-                self.link.keep_up(),
-                self.keep_looking(),
-                self.keep_expiring(),
-                self.keep_sweeping()
-            );
-        })
-    }
-}
-
-impl std::fmt::Debug for Zookeeper {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Zookeeper")
-            .field("servers", &self.config.servers)
-            .field("scope", &self.config.scope)
-            .finish_non_exhaustive()
+        check::findings(self).await
     }
 }

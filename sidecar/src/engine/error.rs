@@ -30,7 +30,7 @@ pub enum EngineError {
     PolicyRefused {
         /// Its name.
         policy: PolicyName,
-        /// A condition's reason in `CamelCase`, such as `BackendNotBuilt`.
+        /// A condition's reason in `CamelCase`, such as `SecretMissing`.
         reason: &'static str,
         /// The problem and its remedy, in a sentence without secrets.
         message: String,

@@ -12,20 +12,18 @@ use crate::{
 };
 use files::Files;
 
-mod etcd;
 mod files;
-mod kubernetes;
 mod postgres;
 mod redis;
 mod redlock;
-mod zookeeper;
+mod stores;
 
 /// The backends that this program has.
 pub struct Backends {
     memory: MemoryStore,
     secrets: Option<SecretDir>,
     identity: Owner,
-    /// The connections to the API server, which all policies share.
+    /// The limit for requests to the API server, which all policies share.
     budget: Budget,
     clock: Clock,
 }
@@ -53,9 +51,6 @@ impl fmt::Debug for Backends {
 
 impl Opener for Backends {
     fn open(&self, config: &BackendConfig) -> Result<Arc<dyn Backend>, OpenError> {
-        if let Some(what) = config.spec.unserved() {
-            return Err(not_built(what));
-        }
         let files = Files::new(self.secrets.clone(), config.policy.clone());
         match config.spec.chosen() {
             Some(Chosen::Memory(_)) => Ok(Arc::new(self.memory.connect(&config.scope))),
@@ -64,23 +59,17 @@ impl Opener for Backends {
             Some(Chosen::Postgres(postgres)) => {
                 postgres::open(postgres, config, &files, &self.identity, &self.clock)
             }
-            Some(Chosen::Etcd(etcd)) => etcd::open(etcd, config, &files, &self.clock),
+            Some(Chosen::Etcd(etcd)) => stores::etcd(etcd, config, &files, &self.clock),
             Some(Chosen::Zookeeper(zookeeper)) => {
-                zookeeper::open(zookeeper, config, &files, &self.clock)
+                stores::zookeeper(zookeeper, config, &files, &self.clock)
             }
-            Some(Chosen::Kubernetes(_)) => Ok(kubernetes::open(config, &self.budget, &self.clock)),
+            Some(Chosen::Kubernetes(_)) => stores::kubernetes(config, &self.budget, &self.clock),
+            Some(Chosen::Bucket(bucket)) => stores::bucket(bucket, config, &files, &self.clock),
             None => Err(OpenError {
                 reason: reasons::INVALID,
                 message: "spec.backend must have exactly one backend".to_owned(),
             }),
         }
-    }
-}
-
-fn not_built(what: &str) -> OpenError {
-    OpenError {
-        reason: reasons::BACKEND_NOT_BUILT,
-        message: format!("{what} is not built into this version of the sidecar"),
     }
 }
 
@@ -93,7 +82,7 @@ mod tests {
 
     /// The operator decides whether a policy can be served before any sidecar has read it.
     #[tokio::test]
-    async fn the_operator_and_the_sidecar_refuse_the_same_backends() {
+    async fn the_backend_of_every_valid_policy_opens() {
         let folder = concat!(env!("CARGO_MANIFEST_DIR"), "/../crds/testdata/policies");
         let owner = Owner::try_new("test").unwrap();
         let backends = Backends::new(&Clock::system(), owner, Some("/nonexistent".into()));
@@ -103,13 +92,7 @@ mod tests {
             let policy = pawl_crds::parse(&text).unwrap();
             let config = settings(&policy, Origin::default()).unwrap().backend;
             let opened = backends.open(&config).map(drop);
-            let expected = policy
-                .spec
-                .backend
-                .unserved()
-                .map(not_built)
-                .map_or(Ok(()), Err);
-            assert_eq!(opened, expected, "{text}");
+            assert_eq!(opened, Ok(()), "{text}");
             policies += 1;
         }
         assert!(policies > 8, "only {policies} policies were found");

@@ -1,9 +1,9 @@
 //! Errors of backend calls, and whether a retry can help.
 
-use std::{borrow::Cow, error::Error as StdError};
+use std::{borrow::Cow, error::Error as StdError, sync::Arc};
 
 /// A backend call that failed.
-#[derive(Debug, thiserror::Error)]
+#[derive(Clone, Debug, thiserror::Error)]
 #[error("{message}")]
 pub struct BackendError {
     category: Category,
@@ -11,7 +11,7 @@ pub struct BackendError {
     reason: Option<&'static str>,
     message: Cow<'static, str>,
     #[source]
-    source: Option<Box<dyn StdError + Send + Sync>>,
+    source: Option<Arc<dyn StdError + Send + Sync>>,
 }
 
 /// The kind of failure. It is a metric label, and the problem `code` follows from it.
@@ -70,6 +70,11 @@ impl BackendError {
         }
     }
 
+    /// A failure of a call that had no effect, and cannot have one later.
+    pub fn refused(category: Category, message: impl Into<Cow<'static, str>>) -> Self {
+        Self::new(category, Outcome::NotApplied, message)
+    }
+
     /// A failure without an answer: the outcome is unknown.
     pub fn timeout() -> Self {
         Self::new(
@@ -82,7 +87,7 @@ impl BackendError {
     /// Adds the cause, which is for the log.
     #[must_use]
     pub fn with_source(mut self, source: impl Into<Box<dyn StdError + Send + Sync>>) -> Self {
-        self.source = Some(source.into());
+        self.source = Some(Arc::from(source.into()));
         self
     }
 

@@ -2,20 +2,23 @@
 
 use std::time::Duration;
 
-use serde::Deserialize;
+use serde::{Deserialize, de::DeserializeOwned};
 
-use super::{FORMAT, Unreadable};
+use super::{FORMAT, MAX_BYTES, Unreadable};
 
 #[derive(Deserialize)]
 struct Format {
     format: u32,
 }
 
-/// Checks that the format of a stored value is known.
-pub(super) fn check(value: &[u8]) -> Result<(), Unreadable> {
+/// Parses a stored value whose format is known.
+pub(super) fn parse<T: DeserializeOwned>(value: &[u8]) -> Result<T, Unreadable> {
+    if value.len() > MAX_BYTES {
+        return Err(Unreadable::Large(value.len()));
+    }
     let Format { format } = serde_json::from_slice(value)?;
     if format == FORMAT {
-        Ok(())
+        Ok(serde_json::from_slice(value)?)
     } else {
         Err(Unreadable::Format(format))
     }

@@ -210,10 +210,15 @@ impl Pulses {
         self.anchor(own.ttl).filter(|now| now.id == anchor.id)
     }
 
-    /// Whether the pulse of this process for holds with this ttl has beaten since `asked`.
-    pub fn has_beaten(&self, ttl: Duration, asked: Instant) -> bool {
-        let mut own = self.own.iter().filter(|own| own.is_of(ttl));
-        own.any(|own| own.since.is_some_and(|since| since >= asked))
+    /// When the last answered beat for holds with this ttl was sent.
+    pub fn last_beat(&self, ttl: Duration) -> Option<Instant> {
+        self.own.iter().find(|own| own.is_of(ttl))?.since
+    }
+
+    /// The pulses of this process that extend holds at `now`, with their ttls.
+    pub fn beating(&self, now: Instant) -> Vec<(PulseId, Duration)> {
+        let beating = self.own.iter().filter(|own| own.is_beating(now));
+        beating.map(|own| (own.id, own.ttl)).collect()
     }
 
     /// The next beat for holds with this ttl. `None` if the last one was too long ago: the holds that the pulse extended may be
@@ -296,6 +301,11 @@ impl Pulses {
 }
 
 impl OwnPulse {
+    fn is_beating(&self, now: Instant) -> bool {
+        let end = self.since.map(|since| since.saturating_add(self.ttl));
+        self.retired.is_none() && end > Some(now)
+    }
+
     /// Whether it beats for holds with this ttl.
     fn is_of(&self, ttl: Duration) -> bool {
         self.ttl == ttl && self.retired.is_none()

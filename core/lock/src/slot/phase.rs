@@ -193,7 +193,9 @@ impl Hold {
         token: Option<BackendToken>,
         valid_for: Option<Duration>,
     ) {
-        self.deadline = Deadline::within(called, self.attempt.ttl, valid_for);
+        // A renewal that other holds share may be older than the last call for this one.
+        let deadline = Deadline::within(called, self.attempt.ttl, valid_for);
+        self.deadline = self.deadline.max(deadline);
         self.ttl = self.attempt.ttl;
         self.kept = kept(self.attempt.ttl, valid_for);
         self.renew_at = renewal(self.attempt.id, called, self.kept);

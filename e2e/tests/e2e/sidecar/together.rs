@@ -74,7 +74,7 @@ fn spec(backend: &str) -> Value {
         ),
         "zookeeper" => {
             let server = format!("127.0.0.1:{}", zookeeper().port());
-            let zookeeper = json!({ "servers": [server], "sessionTimeout": "2s" });
+            let zookeeper = json!({ "servers": [server] });
             (json!({ "zookeeper": zookeeper }), json!({}))
         }
         _ => (postgres("Row"), json!({})),

@@ -1,6 +1,6 @@
 //! Tests of the backend `etcd` with members, answers and logins that fail, on real servers.
 
-mod bench;
+pub(super) mod bench;
 mod cluster;
 mod counts;
 mod records;

@@ -3,7 +3,6 @@
 mod bench;
 mod faults;
 pub(crate) mod fixture;
-mod leader;
 mod load;
 mod objects;
 mod rights;

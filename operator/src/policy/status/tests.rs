@@ -22,7 +22,6 @@ fn good() -> Validated {
     Validated {
         backend: Some(BackendKind::Redis),
         fault: None,
-        unserved: None,
     }
 }
 
@@ -199,11 +198,11 @@ fn each_fault_has_its_condition_and_reason() {
             Delivery::Rendered,
             with(|report| {
                 report.state = State::Refused;
-                report.accepted = verdict(Some(false), "BackendNotBuilt");
+                report.accepted = verdict(Some(false), "SecretMissing");
                 report.backend = verdict(None, "Unknown");
             }),
             [
-                ("False", "BackendNotBuilt"),
+                ("False", "SecretMissing"),
                 ("Unknown", "Unknown"),
                 ("False", "Pending"),
                 ("False", "NotReady"),
@@ -237,7 +236,6 @@ fn an_invalid_policy_shows_why_and_keeps_its_backend() {
     let fault = Validated {
         backend: None,
         fault: Some("spec.lease.ttl: must be at least 100ms".to_owned()),
-        unserved: None,
     };
     let mut old = report();
     (old.read, old.served) = (Some(3), Some(3));
@@ -251,24 +249,6 @@ fn an_invalid_policy_shows_why_and_keeps_its_backend() {
     assert_eq!(status.conditions[0].reason, "Invalid");
     assert_eq!(status.conditions[2].reason, "Pending");
     assert!(status.conditions[2].message.contains("see Accepted"));
-}
-
-#[test]
-fn an_unserved_backend_is_refused_unless_a_sidecar_serves_it() {
-    let etcd = Validated {
-        backend: Some(BackendKind::Etcd),
-        fault: None,
-        unserved: Some("etcd"),
-    };
-    let accepted = |pods: &[BoundPod]| {
-        let status = build(&policy(), &etcd, &Delivery::Rendered, pods, now());
-        outline(&status).remove(0)
-    };
-    let refused = ("False".to_owned(), "BackendNotBuilt".to_owned());
-    assert_eq!(accepted(&[]), refused);
-    assert_eq!(accepted(&[pod("a", None)]), refused);
-    let later = accepted(&[pod("a", Some(report()))]);
-    assert_eq!(later, ("True".to_owned(), "Valid".to_owned()));
 }
 
 #[test]

@@ -2,13 +2,10 @@
 
 use std::{sync::Arc, time::Duration};
 
-use pawl_kit::{clock::Clock, secrets::Secret};
-use pawl_lock::{BackendError, Ttl};
+use pawl_kit::clock::Clock;
+use pawl_lock::Ttl;
 
-use crate::backend::{Scope, backoff::FilesVersion};
-
-/// Reads a value that may change, or may be unavailable for a while.
-type Source<T> = Arc<dyn Fn() -> Result<T, BackendError> + Send + Sync>;
+use crate::backend::{Login, Scope, Source, backoff::FilesVersion};
 
 /// The configuration of a [`super::Etcd`].
 #[derive(Clone)]
@@ -30,15 +27,6 @@ pub struct EtcdConfig {
     pub unused_after: Duration,
     /// The clock.
     pub clock: Clock,
-}
-
-/// A user of etcd.
-#[derive(Clone, Debug)]
-pub struct Login {
-    /// Its name.
-    pub username: String,
-    /// Its password.
-    pub password: Secret,
 }
 
 impl EtcdConfig {

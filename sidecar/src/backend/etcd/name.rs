@@ -16,6 +16,7 @@ pub(super) fn stored(scope: &Scope, name: &Name) -> Vec<u8> {
         Name::Fence(key) => format!("{fence}{}", scope.name(key)),
         Name::Lock(key) => format!("{lock}{}", scope.name(key)),
         Name::Pulse(id) => format!("{pulse}{scope}|{id}"),
+        Name::Floor => format!("pawl/base/{scope}|"),
         Name::Sweep => format!("{SWEEP}{scope}"),
     };
     stored.into_bytes()

@@ -1,15 +1,14 @@
 //! Receives the changes of the records in use. Each has a watch, and all share one stream, so that the changes of a record reach only
 //! the sidecars that it concerns.
 
-use std::{collections::HashMap, sync::Arc, time::Duration};
+use std::{collections::HashMap, sync::Arc};
 
 use futures::{
     StreamExt as _,
     stream::{self, FuturesUnordered},
 };
 use pawl_lock::BackendError;
-use rand::random;
-use tokio::{sync::mpsc, time::sleep};
+use tokio::sync::mpsc;
 use tonic::Streaming;
 
 use super::{
@@ -22,11 +21,9 @@ use super::{
 use crate::backend::recorded::{
     cache::Cache,
     store::{Name, Store as _},
-    watches::Watch,
+    watches::{self, Watch},
 };
 
-/// The bounds of the backoff after a watch failed.
-const BACKOFF: (Duration, Duration) = (Duration::from_millis(20), Duration::from_secs(5));
 const WATCH: &str = "/etcdserverpb.Watch/Watch";
 
 /// How many reads of watched records are under way at once. After a connection broke, all records in use are read.
@@ -79,13 +76,8 @@ impl EtcdStore {
                 let link = self.link().await?;
                 self.watch_on(&link, cache, &mut failures).await
             };
-            if let Err(error) = watched.await {
-                tracing::debug!(%error, "the watch of etcd broke");
-            }
-            failures = failures.saturating_add(1);
-            let (first, last) = BACKOFF;
-            let bound = first.saturating_mul(1 << failures.min(10)).min(last);
-            sleep(bound.mul_f64(0.5 + random::<f64>() / 2.0)).await;
+            let ended = watched.await;
+            watches::pause(&mut failures, ended).await;
         }
     }
 

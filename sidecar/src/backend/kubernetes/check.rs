@@ -8,8 +8,9 @@ use pawl_lock::{
     BackendError, Instant,
     backend::{Category, Finding, Outcome},
 };
+use serde_json::{Value, json};
 
-use super::{Kubernetes, budget::Urgency, errors::Operation};
+use super::{KubernetesStore, errors::Operation};
 
 /// How long the result of a permission check is reused while nothing fails.
 const RIGHTS_FOR: Duration = Duration::from_mins(10);
@@ -23,12 +24,12 @@ const HINTS: [Operation; 2] = [Operation::List, Operation::Watch];
 #[derive(Default)]
 pub(super) struct Rights(Mutex<Option<(Instant, Vec<Finding>)>>);
 
-impl Kubernetes {
+impl KubernetesStore {
     /// Reads an object, which shows that the server answers and accepts the account. Also checks the account's
     /// permissions, every ten minutes or after a failure.
-    pub(super) async fn check(&self) -> Result<Vec<Finding>, BackendError> {
+    pub(super) async fn findings(&self) -> Result<Vec<Finding>, BackendError> {
         let now = self.config.clock.now();
-        let read = self.server.get(&self.names.sweep(), Urgency::Wanted).await;
+        let read = self.floor.read(self).await;
         if read.is_ok()
             && let Some((since, findings)) = &*self.rights.known()
             && now.saturating_since(*since) < RIGHTS_FOR
@@ -42,7 +43,7 @@ impl Kubernetes {
             Err(error) if error.category() == Category::Config => Vec::new(),
             Err(error) => return Err(error),
         };
-        let namespace = self.server.namespace();
+        let namespace = self.config.namespace.as_str();
         if let Some(verbs) = verbs(&missing, &NEEDED) {
             let message = format!(
                 "the service account may not {verbs} leases.coordination.k8s.io in namespace {namespace}: bind it to \
@@ -60,11 +61,25 @@ impl Kubernetes {
         Ok(findings)
     }
 
+    /// Whether this account has the permission.
+    async fn may(&self, operation: Operation) -> Result<bool, BackendError> {
+        let review = json!({
+            "apiVersion": "authorization.k8s.io/v1",
+            "kind": "SelfSubjectAccessReview",
+            "spec": {"resourceAttributes": {
+                "namespace": self.config.namespace.as_str(), "verb": operation.verb(),
+                "group": "coordination.k8s.io", "resource": "leases",
+            }},
+        });
+        let answer: Option<Value> = self.send(Operation::Review, "", Some(review)).await?;
+        Ok(answer.is_none_or(|answer| answer["status"]["allowed"] == true))
+    }
+
     /// The missing permissions.
     async fn missing(&self) -> Result<Vec<Operation>, BackendError> {
         let all = NEEDED.into_iter().chain(HINTS).chain([Operation::Delete]);
         let asked = all.map(|operation| async move {
-            Ok::<_, BackendError>((operation, self.server.may(operation).await?))
+            Ok::<_, BackendError>((operation, self.may(operation).await?))
         });
         let answers = try_join_all(asked).await?;
         Ok(answers

@@ -21,8 +21,8 @@ pub struct KubernetesConfig {
     pub access: ApiAccess,
     /// The limit for requests, shared with other backends that have a clone of it.
     pub budget: Budget,
-    /// When unused objects are removed.
-    pub sweep: Sweep,
+    /// How long the Leases of unused keys stay at least.
+    pub unused_after: Duration,
     /// The wall time is used for the lower bound of tokens, the order of the queue, and displayed times.
     pub clock: Clock,
 }
@@ -34,25 +34,4 @@ pub enum ApiAccess {
     Inferred,
     /// This configuration.
     Given(Box<kube::Config>),
-}
-
-/// When unused objects are removed.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Sweep {
-    /// How often one sidecar of a scope checks all objects.
-    pub every: Duration,
-    /// How long an object must not have been written.
-    pub unused_for: Duration,
-    /// The same for an object with a fenced token, which is lost with the object.
-    pub unfenced_for: Duration,
-}
-
-impl Default for Sweep {
-    fn default() -> Self {
-        Self {
-            every: Duration::from_hours(1),
-            unused_for: Duration::from_hours(24),
-            unfenced_for: Duration::from_hours(30 * 24),
-        }
-    }
 }

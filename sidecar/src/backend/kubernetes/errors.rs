@@ -1,18 +1,17 @@
 //! Converts errors of the API server and of the connection.
 
-use std::{error::Error as StdError, time::Duration};
+use std::error::Error as StdError;
 
 use http::StatusCode;
-use hyper_util::client::legacy;
 use kube::core::Status;
 use pawl_crds::conditions::reasons;
-use pawl_kit::tls::{tls_explanation, tls_reason_in};
+use pawl_kit::tls::tls_explanation;
 use pawl_lock::{
     BackendError,
     backend::{Category, Outcome},
 };
 
-use super::record::{Malformed, NoRoom};
+use crate::backend::pool;
 
 /// Maximum length of the server's message in an error, in bytes.
 const MAX_WORDS: usize = 300;
@@ -62,14 +61,6 @@ impl Operation {
             Self::Get | Self::List | Self::Watch | Self::Review => Outcome::NotApplied,
         }
     }
-
-    /// The error of a request that was sent twice, because the other copy may have taken effect.
-    pub(super) fn doubt(self, error: BackendError) -> BackendError {
-        match self.outcome() {
-            Outcome::Unknown => error.with_outcome(Outcome::Unknown),
-            Outcome::NotApplied => error,
-        }
-    }
 }
 
 /// Converts an answer that is neither a success nor a conflict.
@@ -84,7 +75,7 @@ pub(super) fn refused(
         return BackendError::new(
             Category::Tls,
             Outcome::NotApplied,
-            tls_message("tls_expected"),
+            format!("the API server {} (tls_expected)", explain("tls_expected")),
         );
     }
     let (verb, resource) = (operation.verb(), operation.resource());
@@ -136,47 +127,18 @@ pub(super) fn refused(
 }
 
 /// Converts the error of a request without an answer.
-pub(super) fn of_call(error: &kube::Error, operation: Operation) -> BackendError {
-    if let kube::Error::Auth(error) = error {
-        return BackendError::new(
-            Category::Config,
-            Outcome::NotApplied,
-            format!("the service account's token cannot be read: {error}"),
-        );
+pub(super) fn unanswered(error: &(dyn StdError + 'static)) -> BackendError {
+    if let Some(kube::Error::Auth(error)) = error.downcast_ref() {
+        let message = format!("the service account's token cannot be read: {error}");
+        return BackendError::refused(Category::Config, message);
     }
-    broken(error, operation)
-}
-
-/// Converts a failed connection attempt or a broken connection.
-pub(super) fn broken(error: &(dyn StdError + 'static), operation: Operation) -> BackendError {
-    let is_connect = chain(error)
-        .filter_map(|cause| cause.downcast_ref::<legacy::Error>())
-        .any(legacy::Error::is_connect);
-    let outcome = if is_connect {
-        Outcome::NotApplied
-    } else {
-        operation.outcome()
-    };
-    let (category, message) = if let Some(reason) = tls_reason_in(error) {
-        (Category::Tls, tls_message(reason))
-    } else if is_connect {
-        (
-            Category::Connection,
-            "the API server cannot be reached".to_owned(),
-        )
-    } else {
-        (
-            Category::Connection,
-            "the connection to the API server broke".to_owned(),
-        )
-    };
-    BackendError::new(category, outcome, message).with_source(text(error))
+    pool::unanswered("the API server", error, explain)
 }
 
 /// A failed handshake, with the remedy. A policy has no TLS settings for this backend: they are in the kubeconfig, or come with
 /// the service account.
-fn tls_message(reason: &str) -> String {
-    let explanation = match reason {
+fn explain(reason: &str) -> &'static str {
+    match reason {
         "not_tls" => {
             "does not speak TLS at this port: correct the port of the kubeconfig's server, or write http:// there"
         }
@@ -192,38 +154,14 @@ fn tls_message(reason: &str) -> String {
             "has a certificate for another name: correct the address, or give that name as tls-server-name in the kubeconfig"
         }
         reason => tls_explanation(reason),
-    };
-    format!("the API server {explanation} ({reason})")
-}
-
-/// The error itself and its causes.
-fn chain<'a>(
-    error: &'a (dyn StdError + 'static),
-) -> impl Iterator<Item = &'a (dyn StdError + 'static)> {
-    std::iter::successors(Some(error), |error: &&'a (dyn StdError + 'static)| {
-        (*error).source()
-    })
-}
-
-fn text(error: &(dyn StdError + 'static)) -> String {
-    chain(error)
-        .map(ToString::to_string)
-        .collect::<Vec<_>>()
-        .join(": ")
+    }
 }
 
 /// There is neither a kubeconfig nor a service account.
 pub(super) fn no_access(error: &(dyn StdError + 'static)) -> BackendError {
     let message = "there is neither a kubeconfig nor a service account's token to reach the API server with \
                    (automountServiceAccountToken)";
-    BackendError::new(Category::Config, Outcome::NotApplied, message).with_source(text(error))
-}
-
-/// The server asked for a pause, which is not over.
-pub(super) fn asked_to_wait(wait: Duration) -> BackendError {
-    let message =
-        format!("the API server is overloaded and asked for a pause of {wait:.1?} (Retry-After)");
-    BackendError::new(Category::Unavailable, Outcome::NotApplied, message)
+    BackendError::new(Category::Config, Outcome::NotApplied, message).with_source(error.to_string())
 }
 
 /// A name that cannot be part of a request.
@@ -234,33 +172,6 @@ pub(super) fn not_a_request(error: http::Error) -> BackendError {
         "a request cannot be made",
     )
     .with_source(error)
-}
-
-/// An object that cannot be parsed as a record.
-pub(super) fn malformed(name: &str, why: &Malformed) -> BackendError {
-    match why {
-        Malformed::OtherKey(_) => BackendError::new(
-            Category::Unsafe,
-            Outcome::NotApplied,
-            format!("the Lease {name} belongs to another key: {why}"),
-        ),
-        Malformed::Text(_) => BackendError::new(
-            Category::Protocol,
-            Outcome::NotApplied,
-            format!(
-                "the Lease {name} was edited and cannot be parsed ({why}): delete it when the key is not held"
-            ),
-        ),
-    }
-}
-
-/// An object without room for another entry.
-pub(super) fn no_room(name: &str, why: NoRoom) -> BackendError {
-    BackendError::new(
-        Category::Full,
-        Outcome::NotApplied,
-        format!("the Lease {name} is full: {why}"),
-    )
 }
 
 /// The server's message.

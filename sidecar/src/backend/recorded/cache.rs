@@ -8,8 +8,8 @@ use std::{collections::HashMap, sync::Arc, time::Duration};
 use parking_lot::{Mutex, MutexGuard};
 use pawl_kit::clock::Clock;
 use pawl_lock::{
-    BackendToken, HoldId, Instant, Key,
-    backend::{AcquireRequest, BackendEvent, Granted, RenewRequest, Wanted},
+    HoldId, Instant, Key,
+    backend::{AcquireRequest, BackendEvent, RenewRequest, Wanted},
     lease::Mode,
     observation::Observations,
     record::{
@@ -25,8 +25,8 @@ use super::{
 };
 use crate::backend::sink::EventSink;
 
-/// How many records are remembered that this process has no part in.
-const MAX_IDLE: usize = 2_000;
+mod state;
+
 /// How long the first hold of a key must last before its record is watched, so that keys that are used once cost no watch. Only
 /// a key that is used again may be kept idle, and then asked for through the watch.
 const HELD: Duration = Duration::from_millis(20);
@@ -82,11 +82,14 @@ struct OwnClaim {
     revision: u64,
     /// When a hold that a pulse extends is released, because nobody renews it any more.
     until: Instant,
+    /// The longest ttl that was asked for.
+    ttl: Duration,
 }
 
 enum Part {
     Place(Box<AcquireRequest>),
     Hold { mode: Mode, session: u64 },
+    Released,
 }
 
 /// The clocks and the floor of tokens for a decision.
@@ -161,6 +164,7 @@ impl Cache {
         if record.claims.len() > MAX_CLAIMS {
             return Err(NoRoom::Claims);
         }
+        key.as_str().clone_into(&mut record.key);
         record.written_ms = moment.wall;
         let written = written.into_iter().map(|id| (id, record.revision));
         lock.seen.record_writes(written, moment.now);
@@ -178,11 +182,16 @@ impl Cache {
         }
     }
 
-    /// Notes a record that was read or written, as it was at `at`.
-    pub(super) fn saw(&self, key: &Key, known: Option<Snapshot>, at: Instant) {
+    /// Notes a record that was read or written by a request that was sent at `asked`, as it was at `at`.
+    pub(super) fn saw(&self, key: &Key, known: Option<Snapshot>, at: Instant, asked: Instant) {
         let now = self.clock.now();
         let mut state = self.state();
         let lock = state.locks.entry(key.clone()).or_default();
+        // This answer is newer than all that was seen before its request, also if its revision is lower: after a restore, or after a
+        // deletion and a write by a process whose clock is behind.
+        if lock.shown < asked {
+            lock.latest = None;
+        }
         lock.saw(known, at, now);
     }
 
@@ -226,6 +235,7 @@ impl Cache {
             part: Part::Hold { mode, session },
             revision,
             until: NEVER,
+            ttl: request.ttl.as_duration(),
         });
         state.sessions = state.sessions.max(session);
         self.plan(&mut state, &request.key);
@@ -253,12 +263,29 @@ impl Cache {
         self.plan(&mut state, key);
     }
 
-    /// Notes that a hold was renewed. If a pulse extends it, it is released when nobody renews it until `until`.
-    pub(super) fn renewed(&self, key: &Key, hold: HoldId, revision: u64, until: Instant) {
+    /// Notes that a hold is about to be released. It stays known until that is confirmed, because a pulse may extend it.
+    pub(super) fn releases(&self, key: &Key, hold: HoldId) {
+        self.change_own(key, hold, |own| own.part = Part::Released);
+    }
+
+    /// Notes that a pulse may extend a hold from now on. The hold is released when it was not renewed for its ttl.
+    pub(super) fn renews(&self, key: &Key, hold: HoldId, ttl: Duration) {
+        let now = self.clock.now();
+        self.change_own(key, hold, |own| {
+            own.ttl = own.ttl.max(ttl);
+            own.until = now.saturating_add(own.ttl);
+        });
+    }
+
+    /// Notes that a hold was written in this revision.
+    pub(super) fn renewed(&self, key: &Key, hold: HoldId, revision: u64) {
+        self.change_own(key, hold, |own| own.revision = own.revision.max(revision));
+    }
+
+    fn change_own(&self, key: &Key, hold: HoldId, change: impl FnOnce(&mut OwnClaim)) {
         let mut state = self.state();
         if let Some(own) = state.locks.get_mut(key).and_then(|lock| lock.own(hold)) {
-            own.revision = own.revision.max(revision);
-            own.until = until;
+            change(own);
         }
     }
 
@@ -291,7 +318,10 @@ impl Cache {
     /// Whether the server has shown the record since `since`.
     pub(super) fn was_shown(&self, key: &Key, since: Instant) -> bool {
         let state = self.state();
-        state.locks.get(key).is_some_and(|lock| lock.shown >= since)
+        state
+            .locks
+            .get(key)
+            .is_some_and(|lock| lock.latest.is_some() && lock.shown >= since)
     }
 
     /// The oldest waiter that a hold in this mode blocks, as far as is known.
@@ -308,7 +338,7 @@ impl Cache {
     }
 
     /// Changes the pulses.
-    pub(super) fn pulses<T>(&self, act: impl FnOnce(&mut Pulses) -> T) -> T {
+    pub(crate) fn pulses<T>(&self, act: impl FnOnce(&mut Pulses) -> T) -> T {
         act(&mut self.state().pulses)
     }
 
@@ -378,7 +408,7 @@ impl Cache {
     pub(crate) fn changed(&self, name: &Name, stored: Option<Stored>, wall: i64) {
         let key = match (name, &stored) {
             (Name::Lock(key), _) => key,
-            (Name::Pulse(id), Some(stored)) => {
+            (Name::Pulse(id), Some(stored)) if self.is_wanted(name) => {
                 if let Err(error) = self.saw_pulse(*id, stored) {
                     tracing::debug!(%error, "a pulse cannot be read");
                 }
@@ -386,7 +416,9 @@ impl Cache {
             }
             _ => return,
         };
-        let known = stored.map(|stored| Snapshot::parse(&stored)).transpose();
+        let known = stored
+            .map(|stored| Snapshot::parse(key, &stored))
+            .transpose();
         let Ok(known) = known else {
             // The next call reports the error.
             self.sink.send(BackendEvent::Turn { key: key.clone() });
@@ -432,148 +464,23 @@ impl Cache {
         }
     }
 
+    fn is_wanted(&self, name: &Name) -> bool {
+        self.state().watches.is_wanted(name)
+    }
+
     fn state(&self) -> MutexGuard<'_, State> {
         self.state.lock()
     }
 }
 
-impl State {
-    fn version(&self, name: &Name) -> Option<Version> {
-        let Name::Lock(key) = name else {
-            return None;
-        };
-        let known = self.locks.get(key)?.latest.as_ref()?;
-        Some(known.version.clone())
-    }
-
-    /// Makes room for the record of a key: forgets the older half of those that this process has no part in, if there are too many.
-    fn make_room(&mut self, key: &Key) {
-        if self.locks.len() < MAX_IDLE || self.locks.contains_key(key) {
-            return;
-        }
-        let idle = self.locks.values().filter(|lock| lock.own.is_empty());
-        let mut shown: Vec<Instant> = idle.map(|lock| lock.shown).collect();
-        if shown.len() < MAX_IDLE {
-            return;
-        }
-        shown.sort_unstable();
-        let middle = shown[MAX_IDLE / 2];
-        self.locks
-            .retain(|_, lock| !lock.own.is_empty() || lock.shown > middle);
-    }
-
-    /// Notes a change, and answers the events that follow from it.
-    fn changed(&mut self, key: &Key, known: Option<Snapshot>, moment: Moment) -> Vec<BackendEvent> {
-        let Self {
-            locks,
-            pulses,
-            sessions,
-            ..
-        } = self;
-        let Some(lock) = locks.get_mut(key) else {
-            return Vec::new();
-        };
-        let record = known.as_ref().map(|known| known.record.clone());
-        if !lock.saw(known, moment.now, moment.now) {
-            return Vec::new();
-        }
-        let record = record.unwrap_or_default();
-        let revision = record.revision;
-        let draft = Draft::new(record, moment.view(&lock.seen, pulses), 0);
-        let mut events = Vec::new();
-        let mut wanted = None;
-        for own in &mut lock.own {
-            let claim = draft.record.claim(own.id);
-            match &own.part {
-                Part::Place(request) => {
-                    let given = claim.filter(|claim| claim.is_held() && own.revision > 0);
-                    let token = given.and_then(|claim| BackendToken::try_new(claim.token).ok());
-                    if let (Some(claim), Some(token)) = (given, token) {
-                        // From now on it is a hold, for which waiters and a loss are reported.
-                        *sessions += 1;
-                        let granted = Granted {
-                            token,
-                            session: *sessions,
-                            valid_for: claim.is_given.then_some(claim.keep),
-                            wanted: draft.wanted(claim.mode).map(|(_, wanted)| wanted),
-                        };
-                        events.push(BackendEvent::Granted {
-                            key: key.clone(),
-                            hold: own.id,
-                            request: request.place.map_or(0, |place| place.request),
-                            granted,
-                        });
-                        own.part = Part::Hold {
-                            mode: claim.mode,
-                            session: *sessions,
-                        };
-                    } else if draft.is_turn(request) {
-                        events.push(BackendEvent::Turn { key: key.clone() });
-                    }
-                }
-                Part::Hold { session, .. } if claim.is_none() => {
-                    if own.revision < revision {
-                        events.push(BackendEvent::SessionLost { session: *session });
-                    }
-                }
-                Part::Hold { mode, .. } => wanted = draft.wanted(*mode),
-            }
-        }
-        let waiter = wanted.map(|(waiter, _)| waiter);
-        if let Some((_, wanted)) = wanted.filter(|_| lock.notified != waiter) {
-            let key = key.clone();
-            events.push(BackendEvent::Wanted { key, wanted });
-        }
-        lock.notified = waiter;
-        events
-    }
-}
-
-impl Lock {
-    /// Notes the record as it was at `at`. Answers false if a newer one was seen.
-    fn saw(&mut self, known: Option<Snapshot>, at: Instant, now: Instant) -> bool {
-        let latest = self.latest.as_ref().map(|latest| latest.record.revision);
-        if known
-            .as_ref()
-            .is_some_and(|known| latest > Some(known.record.revision))
-        {
-            return false;
-        }
-        let claims = known.iter().flat_map(|known| known.record.parts());
-        self.seen.observe(claims, at);
-        (self.latest, self.shown) = (known, now);
-        true
-    }
-
-    fn own(&mut self, id: HoldId) -> Option<&mut OwnClaim> {
-        self.own.iter_mut().find(|own| own.id == id)
-    }
-
-    fn take(&mut self, id: HoldId) -> Option<OwnClaim> {
-        let index = self.own.iter().position(|own| own.id == id)?;
-        Some(self.own.swap_remove(index))
-    }
-}
-
-impl OwnClaim {
-    fn place(request: &AcquireRequest, revision: u64) -> Self {
-        Self {
-            id: request.hold,
-            part: Part::Place(Box::new(request.clone())),
-            revision,
-            until: NEVER,
-        }
-    }
-
-    const fn is_place(&self) -> bool {
-        matches!(self.part, Part::Place(_))
-    }
-}
-
 impl Snapshot {
-    pub(super) fn parse(stored: &Stored) -> Result<Self, Unreadable> {
+    pub(super) fn parse(key: &Key, stored: &Stored) -> Result<Self, Unreadable> {
+        let record = Record::parse(&stored.value)?;
+        if record.key != key.as_str() {
+            return Err(Unreadable::OtherKey(record.key));
+        }
         Ok(Self {
-            record: Record::parse(&stored.value)?,
+            record,
             version: stored.version.clone(),
         })
     }

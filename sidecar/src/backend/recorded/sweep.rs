@@ -18,6 +18,8 @@ use super::{
 const SILENT: Duration = Duration::from_hours(3);
 /// How long a fence stays after its last use.
 const FENCED: Duration = Duration::from_hours(31 * 24);
+/// How many records are collected before they are deleted.
+const BATCH: usize = 10_000;
 
 impl<S: Store> Recorded<S> {
     /// Sweeps after each half of the time that unused records stay, and a random part. Does not end.
@@ -42,14 +44,13 @@ impl<S: Store> Recorded<S> {
         {
             return Ok(());
         }
-        let put = Put {
-            name: &Name::Sweep,
-            value: Sweep::at(self.store.wall()).value(),
-            version: last.as_ref().map(|last| &last.version),
-            floor: self.store.floor().await?,
-            is_grant: false,
-            lock: None,
-        };
+        let floor = self.store.floor().await?;
+        let put = Put::of(
+            &Name::Sweep,
+            Sweep::at(self.store.wall()).value(),
+            last.as_ref().map(|last| &last.version),
+            floor,
+        );
         if let Written::Done(_) = self.store.write(put).await? {
             self.sweep().await?;
         }
@@ -62,22 +63,23 @@ impl<S: Store> Recorded<S> {
     }
 
     async fn sweep(&self) -> Result<(), BackendError> {
-        let mut last = None;
+        let (mut from, mut unused, mut floor) = (None, Vec::new(), 0);
         loop {
-            let page = self.store.list(last.as_ref()).await?;
-            let Some((name, _)) = page.last() else {
-                return Ok(());
-            };
-            last = Some(name.clone());
-            let (mut unused, mut floor) = (Vec::new(), 0);
-            for (name, stored) in page {
+            let page = self.store.list(from).await?;
+            for (name, stored) in page.records {
                 if let Some((version, token)) = self.unused(&name, stored).await {
                     unused.push((name, version));
                     floor = floor.max(token);
                 }
             }
-            if !unused.is_empty() {
-                self.store.delete(unused, floor).await?;
+            from = page.next;
+            if unused.len() >= BATCH || (from.is_none() && !unused.is_empty()) {
+                self.store
+                    .delete(std::mem::take(&mut unused), floor)
+                    .await?;
+            }
+            if from.is_none() {
+                return Ok(());
             }
         }
     }
@@ -87,7 +89,7 @@ impl<S: Store> Recorded<S> {
         // A record that cannot be read is left alone.
         match name {
             Name::Lock(key) => {
-                let known = Snapshot::parse(&stored).ok()?;
+                let known = Snapshot::parse(key, &stored).ok()?;
                 if !self.is_older(known.record.written_ms, self.store.unused_after()) {
                     return None;
                 }
@@ -114,7 +116,7 @@ impl<S: Store> Recorded<S> {
                 self.is_older(fence.written_ms, FENCED)
                     .then_some((stored.version, 0))
             }
-            Name::Sweep => None,
+            Name::Sweep | Name::Floor => None,
         }
     }
 }

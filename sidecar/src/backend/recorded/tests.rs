@@ -1,7 +1,8 @@
 //! Simulated worlds: sidecars with real slots share a faulty store, and the checks are about what applications believed.
 //!
 //! Messages are lost, late and repeated; processes freeze, die and are cut off; boot clocks run at different rates, and wall clocks
-//! jump by an hour; unused records are deleted. Each [`Flaw`] removes one safeguard, and the checks must find that.
+//! jump by an hour; watches report old states; unused records are deleted; a backup is restored; one sidecar has a newer version.
+//! Each [`Flaw`] removes one safeguard, and the checks must find that.
 //!
 //! `PAWL_WORLDS=1000` runs more worlds, and `PAWL_SEED=7` begins with this one.
 
@@ -29,6 +30,7 @@ use tokio::{
 use sidecar::{Message, Sidecar};
 use world::{Flaw, Process, Versions, World, between, chance, millis, seed};
 
+mod costs;
 mod sidecar;
 mod world;
 
@@ -302,9 +304,24 @@ async fn run(number: u64, flaw: Flaw) -> Result<(), String> {
         Arc::clone(&holders),
         stop,
     ));
+    let is_restored = number % 5 == 4;
+    if is_restored {
+        sleep(Duration::from_secs(5)).await;
+        world.restore(Duration::from_secs(5)).await;
+    }
+    let restored = Instant::now();
     while tasks.join_next().await.is_some() {}
     world.is_faulty.store(false, Ordering::Relaxed);
-    let beliefs = log.beliefs.lock().clone();
+    if world.has_lost_field.load(Ordering::Relaxed) {
+        return Err("the field of a newer version was lost".to_owned());
+    }
+    let mut beliefs = log.beliefs.lock().clone();
+    if is_restored {
+        // The backup lacks holds and tokens. Each holder must notice that within the longest ttl, and was promised one more.
+        let healed = restored + millis(4_000);
+        beliefs.retain(|belief| belief.end() > healed);
+        log.accepted.lock().retain(|accepted| accepted.2 > healed);
+    }
     one_believer_and_rising_tokens(&beliefs)?;
     guards_are_strict(&log.accepted.lock())?;
     every_key_is_free(&world, &keys, &terms, &beliefs).await
@@ -420,5 +437,6 @@ fn search() {
         let mut worlds = first..first + number("PAWL_WORLDS", 100);
         let found = worlds.find_map(|world| Some((world, play(world, flaw).err()?)));
         println!("{flaw:?}: {found:?}");
+        assert!(found.is_some(), "no world shows {flaw:?}");
     }
 }

@@ -2,9 +2,20 @@
 
 use std::collections::{BTreeSet, HashMap};
 
-use pawl_lock::{Instant, record::Version};
+use pawl_lock::{BackendError, Instant, backend::Category, record::Version};
 
 use super::store::Name;
+use crate::backend::backoff;
+
+/// Waits before a watch that ended begins again.
+pub(crate) async fn pause(failures: &mut u32, ended: Result<(), BackendError>) {
+    let error = ended
+        .inspect_err(|error| tracing::debug!(%error, "a watch broke"))
+        .err();
+    let category = error.map_or(Category::Connection, |error| error.category());
+    tokio::time::sleep(backoff::after(*failures, category)).await;
+    *failures = failures.saturating_add(1);
+}
 
 /// A change of the watched records.
 #[derive(Debug)]
@@ -52,6 +63,10 @@ impl Watches {
         let is_next = self.next().is_none_or(|next| due < next);
         self.due.insert((due, name.clone()));
         is_next
+    }
+
+    pub(super) fn is_wanted(&self, name: &Name) -> bool {
+        self.wanted.contains_key(name)
     }
 
     pub(super) fn is_watched(&self, name: &Name) -> bool {

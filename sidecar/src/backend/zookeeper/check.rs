@@ -4,8 +4,7 @@ use pawl_crds::conditions::reasons;
 use pawl_lock::{BackendError, backend::Finding};
 
 use super::{
-    ZookeeperConfig,
-    link::Link,
+    ZookeeperStore,
     wire::{Op, Reply},
 };
 
@@ -13,28 +12,16 @@ use super::{
 const MEMBERS: &str = "/zookeeper/config";
 
 /// Asks the leader for an answer, and returns what is unsafe.
-pub(super) async fn findings(
-    link: &Link,
-    config: &ZookeeperConfig,
-) -> Result<Vec<Finding>, BackendError> {
-    let sync = Op::Sync {
-        path: MEMBERS.to_owned(),
-    };
-    let called = link.call(vec![sync, Op::get(MEMBERS)]).await?;
-    let (asked, given) = (config.session_timeout, called.session.timeout());
+pub(super) async fn findings(store: &ZookeeperStore) -> Result<Vec<Finding>, BackendError> {
+    let link = store.links.link().await?;
+    let ops = vec![
+        Op::Sync(MEMBERS.to_owned()),
+        Op::GetData(MEMBERS.to_owned()),
+    ];
+    let replies = store.call(&link, ops).await?;
     let mut findings = Vec::new();
-    if asked != given {
-        findings.push(Finding {
-            reason: reasons::SESSION_TIMEOUT_CHANGED,
-            is_fatal: false,
-            message: format!(
-                "the ZooKeeper server keeps a session for {given:?}, not for the {asked:?} of sessionTimeout: change the \
-                 policy, or minSessionTimeout and maxSessionTimeout of the server"
-            ),
-        });
-    }
     // A server that hides the list has no such finding.
-    if let Some(Ok(Reply::Data(members, _))) = called.replies.get(1)
+    if let Some(Ok(Reply::Data(members, _))) = replies.get(1)
         && is_alone(members)
     {
         findings.push(Finding {
@@ -43,7 +30,7 @@ pub(super) async fn findings(
             message: format!(
                 "the ZooKeeper server {} has no other servers: locks cannot be acquired or renewed while it is down, and are lost \
                  with its disk; use an ensemble of three or more",
-                called.server
+                link.connection.server
             ),
         });
     }

@@ -1,8 +1,11 @@
 //! How a connection to a server is made, until there is a session.
 
+use std::sync::Arc;
+
+use bytes::{Buf as _, BytesMut};
 use pawl_crds::conditions::reasons;
 use pawl_kit::tls::{tls_explanation, tls_reason_in};
-use pawl_lock::backend::{Category, Outcome};
+use pawl_lock::{BackendError, backend::Category};
 use rustls::pki_types::ServerName;
 use tokio::{
     io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _},
@@ -10,11 +13,7 @@ use tokio::{
 };
 use tokio_rustls::TlsConnector;
 
-use super::{
-    config::TlsSource,
-    errors::Failure,
-    wire::{self, Session},
-};
+use super::wire;
 
 /// A stream of bytes to a server, encrypted or not.
 pub(super) trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
@@ -23,13 +22,9 @@ impl<T: AsyncRead + AsyncWrite + Send + Unpin> Stream for T {}
 /// Opens a stream to a server, and sends the first requests.
 pub(super) async fn open(
     server: &str,
-    tls: Option<&TlsSource>,
+    tls: Option<Arc<rustls::ClientConfig>>,
     requests: &[u8],
-) -> Result<Box<dyn Stream>, Failure> {
-    let tls = tls.map(|tls| tls()).transpose().map_err(|error| {
-        let message = format!("the TLS files for ZooKeeper cannot be used: {error}");
-        Failure::new(Category::Tls, Outcome::NotApplied, message)
-    })?;
+) -> Result<Box<dyn Stream>, BackendError> {
     let tcp = TcpStream::connect(server).await.map_err(|error| {
         let what = format!("cannot be reached: {error}");
         failed(server, Category::Connection, &what)
@@ -57,13 +52,13 @@ pub(super) async fn open(
     Ok(stream)
 }
 
-/// Reads the answer to the request for a session. Bytes that follow it stay in `input`.
+/// Reads the answer to the request for a session: its timeout in milliseconds. Bytes that follow it stay in `input`.
 pub(super) async fn receive_session(
     server: &str,
     has_tls: bool,
     stream: &mut dyn Stream,
-    input: &mut Vec<u8>,
-) -> Result<Session, Failure> {
+    input: &mut BytesMut,
+) -> Result<u64, BackendError> {
     let foreign = || {
         failed(
             server,
@@ -90,7 +85,7 @@ pub(super) async fn receive_session(
 }
 
 /// The server does not say why it gives no session.
-fn closed(server: &str, has_tls: bool) -> Failure {
+fn closed(server: &str, has_tls: bool) -> BackendError {
     let about_tls = if has_tls {
         "does not accept the client certificate (tls.clientCertSecretRef)"
     } else {
@@ -103,7 +98,7 @@ fn closed(server: &str, has_tls: bool) -> Failure {
     failed(server, Category::Unavailable, &what)
 }
 
-fn untrusted(server: &str, error: &std::io::Error) -> Failure {
+fn untrusted(server: &str, error: &std::io::Error) -> BackendError {
     if let Some(reason) = tls_reason_in(error) {
         let what = format!("{} ({reason})", tls_explanation(reason));
         return failed(server, Category::Tls, &what);
@@ -116,13 +111,13 @@ fn untrusted(server: &str, error: &std::io::Error) -> Failure {
     failed(server, Category::Unavailable, &what)
 }
 
-fn failed(server: &str, category: Category, what: &str) -> Failure {
+pub(super) fn failed(server: &str, category: Category, what: &str) -> BackendError {
     let message = format!("the ZooKeeper server {server} {what}");
-    Failure::new(category, Outcome::NotApplied, message)
+    BackendError::refused(category, message)
 }
 
 /// Takes the first packet off, if it is complete.
-pub(super) fn take_packet(input: &mut Vec<u8>) -> Result<Option<Vec<u8>>, wire::Garbled> {
+pub(super) fn take_packet(input: &mut BytesMut) -> Result<Option<BytesMut>, wire::Garbled> {
     let Some(length) = input.first_chunk::<4>() else {
         return Ok(None);
     };
@@ -133,8 +128,6 @@ pub(super) fn take_packet(input: &mut Vec<u8>) -> Result<Option<Vec<u8>>, wire::
     if input.len() < 4 + length {
         return Ok(None);
     }
-    let rest = input.split_off(4 + length);
-    let mut packet = std::mem::replace(input, rest);
-    packet.drain(..4);
-    Ok(Some(packet))
+    input.advance(4);
+    Ok(Some(input.split_to(length)))
 }

@@ -9,7 +9,7 @@
 
 use super::errors::Code;
 
-/// The most bytes of an answer. The largest one lists the records of one bucket.
+/// The most bytes of an answer. The largest one lists the records of one shard.
 pub(super) const MAX_PACKET: usize = 16 << 20;
 
 /// The xid of a watch notification.
@@ -28,33 +28,14 @@ pub(super) enum Access {
     Creator,
 }
 
-/// How long a new node lives, and how it is named.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Kind {
-    /// Until it is deleted.
-    Persistent,
-    /// The same, and every user may read it and create nodes below it.
-    Common,
-    /// As long as its session. The server appends a sequence number to the name.
-    EphemeralSequential,
-}
-
-impl Kind {
-    const fn flags(self) -> i32 {
-        match self {
-            Self::Persistent | Self::Common => 0,
-            Self::EphemeralSequential => 3,
-        }
-    }
-}
-
 /// One operation. A `version` of -1 matches every version.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) enum Op {
     Create {
         path: String,
         data: Vec<u8>,
-        kind: Kind,
+        /// Whether every user may read it and create nodes below it.
+        is_common: bool,
     },
     Delete {
         path: String,
@@ -69,70 +50,23 @@ pub(super) enum Op {
         path: String,
         version: i32,
     },
-    Exists {
-        path: String,
-        is_watched: bool,
-    },
-    GetData {
-        path: String,
-    },
-    Children {
-        path: String,
-        is_watched: bool,
-    },
+    /// Has the next change of a node reported, also its creation.
+    Watch(String),
+    GetData(String),
+    Children(String),
     /// Makes the server that is asked catch up with the leader.
-    Sync {
-        path: String,
-    },
+    Sync(String),
     /// All or nothing, of the first four kinds.
     Multi(Vec<Op>),
-}
-
-/// The part of a node's properties that locks need.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) struct Stat {
-    /// When it was written last, by the leader's clock, in milliseconds since 1970.
-    pub(super) mtime: i64,
-    pub(super) version: i32,
-    pub(super) children: i32,
 }
 
 /// The answer to an operation.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) enum Reply {
-    /// To `Create`, `Delete`, `Check` and `Sync`.
     Done,
-    /// To `SetData`: the properties after it.
-    Written(Stat),
-    /// To `Exists`.
-    Exists,
-    Data(Vec<u8>, Stat),
+    /// The data of a node, and its version.
+    Data(Vec<u8>, i32),
     Children(Vec<String>),
-    Multi(Vec<Reply>),
-}
-
-/// The answer to a request for a session.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub(super) struct Session {
-    /// The negotiated timeout in milliseconds. Not positive if the session that was asked for has expired.
-    pub(super) timeout: i32,
-    pub(super) id: i64,
-    pub(super) password: Vec<u8>,
-}
-
-/// The report of a watch.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub(super) struct Notification {
-    pub(super) change: Change,
-    pub(super) path: String,
-}
-
-/// The change of a node.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Change {
-    Deleted,
-    Children,
-    Other,
 }
 
 /// The bytes are not what the protocol says.
@@ -141,18 +75,11 @@ pub(super) enum Change {
 pub(super) struct Garbled;
 
 impl Op {
-    /// Reads a node's data.
-    pub(super) fn get(path: &str) -> Self {
-        Self::GetData {
-            path: path.to_owned(),
-        }
-    }
-
     const fn code(&self) -> i32 {
         match self {
             Self::Create { .. } => 1,
             Self::Delete { .. } => 2,
-            Self::Exists { .. } => 3,
+            Self::Watch(_) => 3,
             Self::GetData { .. } => 4,
             Self::SetData { .. } => 5,
             Self::Children { .. } => 8,
@@ -162,21 +89,18 @@ impl Op {
         }
     }
 
-    /// Whether it changes something.
-    pub(super) const fn is_write(&self) -> bool {
-        matches!(
-            self,
-            Self::Create { .. } | Self::Delete { .. } | Self::SetData { .. } | Self::Multi(_)
-        )
-    }
-
     fn write(&self, out: &mut Vec<u8>, access: Access) {
         match self {
-            Self::Create { path, data, kind } => {
+            Self::Create {
+                path,
+                data,
+                is_common,
+            } => {
                 text(out, path);
                 buffer(out, data);
-                write_access(out, access, *kind);
-                int(out, kind.flags());
+                write_access(out, access, *is_common);
+                // It is persistent.
+                int(out, 0);
             }
             Self::Delete { path, version } | Self::Check { path, version } => {
                 text(out, path);
@@ -191,15 +115,11 @@ impl Op {
                 buffer(out, data);
                 int(out, *version);
             }
-            Self::Exists { path, is_watched } | Self::Children { path, is_watched } => {
+            Self::Watch(path) | Self::GetData(path) | Self::Children(path) => {
                 text(out, path);
-                out.push(u8::from(*is_watched));
+                out.push(u8::from(matches!(self, Self::Watch(_))));
             }
-            Self::GetData { path } => {
-                text(out, path);
-                out.push(0);
-            }
-            Self::Sync { path } => text(out, path),
+            Self::Sync(path) => text(out, path),
             Self::Multi(parts) => {
                 for part in parts {
                     multi_header(out, part.code(), false);
@@ -213,13 +133,12 @@ impl Op {
     /// Reads the answer.
     pub(super) fn read(&self, input: &mut &[u8]) -> Result<Result<Reply, Code>, Garbled> {
         Ok(Ok(match self {
-            Self::Delete { .. } | Self::Check { .. } => Reply::Done,
+            Self::Delete { .. } | Self::Check { .. } | Self::Watch(_) => Reply::Done,
             Self::Create { .. } | Self::Sync { .. } => {
                 take_text(input)?;
                 Reply::Done
             }
-            Self::SetData { .. } => Reply::Written(take_stat(input)?),
-            Self::Exists { .. } => Reply::Exists,
+            Self::SetData { .. } => take_stat(input).map(|_| Reply::Done)?,
             Self::GetData { .. } => Reply::Data(take_buffer(input)?.to_vec(), take_stat(input)?),
             Self::Children { .. } => {
                 let count = take_int(input)?;
@@ -250,7 +169,7 @@ fn read_multi(parts: &[Op], input: &mut &[u8]) -> Result<Result<Reply, Code>, Ga
     }
     Ok(match failed {
         Some(code) => Err(code),
-        None if replies.len() == parts.len() => Ok(Reply::Multi(replies)),
+        None if replies.len() == parts.len() => Ok(Reply::Done),
         None => return Err(Garbled),
     })
 }
@@ -283,44 +202,37 @@ pub(super) fn login(out: &mut Vec<u8>, username: &str, password: &str) {
     });
 }
 
-/// A request for a new session, or to go on with `session`.
-pub(super) fn connect(out: &mut Vec<u8>, session: &Session, last_zxid: i64) {
+/// A request for a new session with this timeout in milliseconds.
+pub(super) fn connect(out: &mut Vec<u8>, timeout: i32) {
     packet(out, |out| {
-        int(out, 0);
-        long(out, last_zxid);
-        int(out, session.timeout);
-        long(out, session.id);
-        buffer(out, &session.password);
+        // The version of the protocol, and the last transaction that was seen.
+        out.extend([0; 12]);
+        int(out, timeout);
+        // No id and no password of an earlier session.
+        out.extend([0; 8]);
+        buffer(out, &[0; 16]);
         out.push(0);
     });
 }
 
-pub(super) fn read_session(mut input: &[u8]) -> Result<Session, Garbled> {
-    let input = &mut input;
-    take_int(input)?;
-    Ok(Session {
-        timeout: take_int(input)?,
-        id: take_long(input)?,
-        password: take_buffer(input)?.to_vec(),
-    })
+/// The timeout that the server gave the session, in milliseconds.
+pub(super) fn read_session(mut input: &[u8]) -> Result<u64, Garbled> {
+    take_int(&mut input)?;
+    let timeout = u64::try_from(take_int(&mut input)?);
+    timeout.ok().filter(|timeout| *timeout > 0).ok_or(Garbled)
 }
 
-/// The head of an answer: xid, zxid and error code.
-pub(super) fn read_head(input: &mut &[u8]) -> Result<(i32, i64, i32), Garbled> {
-    Ok((take_int(input)?, take_long(input)?, take_int(input)?))
+/// The head of an answer: xid and error code.
+pub(super) fn read_head(input: &mut &[u8]) -> Result<(i32, Code), Garbled> {
+    let xid = take_int(input)?;
+    take(input, 8)?;
+    Ok((xid, Code(take_int(input)?)))
 }
 
-pub(super) fn read_notification(input: &mut &[u8]) -> Result<Notification, Garbled> {
-    let change = match take_int(input)? {
-        2 => Change::Deleted,
-        4 => Change::Children,
-        _ => Change::Other,
-    };
-    take_int(input)?;
-    Ok(Notification {
-        change,
-        path: take_text(input)?,
-    })
+/// The path of the node that a watch reports.
+pub(super) fn read_notification(input: &mut &[u8]) -> Result<String, Garbled> {
+    take(input, 8)?;
+    take_text(input)
 }
 
 fn packet(out: &mut Vec<u8>, body: impl FnOnce(&mut Vec<u8>)) {
@@ -336,14 +248,14 @@ fn length(length: usize) -> i32 {
     i32::try_from(length).unwrap_or(i32::MAX)
 }
 
-fn write_access(out: &mut Vec<u8>, access: Access, kind: Kind) {
+fn write_access(out: &mut Vec<u8>, access: Access, is_common: bool) {
     const ALL: i32 = 31;
     const READ_AND_CREATE: i32 = 5;
     let anyone = |rights| (rights, "world", "anyone");
     let creator = (ALL, "auth", "");
-    let entries: &[_] = match (access, kind) {
+    let entries: &[_] = match (access, is_common) {
         (Access::Open, _) => &[anyone(ALL)],
-        (Access::Creator, Kind::Common) => &[creator, anyone(READ_AND_CREATE)],
+        (Access::Creator, true) => &[creator, anyone(READ_AND_CREATE)],
         (Access::Creator, _) => &[creator],
     };
     int(out, length(entries.len()));
@@ -361,10 +273,6 @@ fn multi_header(out: &mut Vec<u8>, code: i32, is_done: bool) {
 }
 
 fn int(out: &mut Vec<u8>, value: i32) {
-    out.extend_from_slice(&value.to_be_bytes());
-}
-
-fn long(out: &mut Vec<u8>, value: i64) {
     out.extend_from_slice(&value.to_be_bytes());
 }
 
@@ -388,11 +296,6 @@ fn take_int(input: &mut &[u8]) -> Result<i32, Garbled> {
     Ok(i32::from_be_bytes(bytes))
 }
 
-fn take_long(input: &mut &[u8]) -> Result<i64, Garbled> {
-    let bytes = take(input, 8)?.try_into().map_err(|_| Garbled)?;
-    Ok(i64::from_be_bytes(bytes))
-}
-
 /// A length of -1 means that there is none, which is read as empty.
 fn take_buffer<'a>(input: &mut &'a [u8]) -> Result<&'a [u8], Garbled> {
     match take_int(input)? {
@@ -406,17 +309,9 @@ fn take_text(input: &mut &[u8]) -> Result<String, Garbled> {
     String::from_utf8(bytes).map_err(|_| Garbled)
 }
 
-fn take_stat(input: &mut &[u8]) -> Result<Stat, Garbled> {
-    take(input, 24)?;
-    let (mtime, version) = (take_long(input)?, take_int(input)?);
-    take(input, 20)?;
-    let children = take_int(input)?;
-    take(input, 8)?;
-    Ok(Stat {
-        mtime,
-        version,
-        children,
-    })
+/// Takes the properties of a node, and returns the version of its data.
+fn take_stat(input: &mut &[u8]) -> Result<i32, Garbled> {
+    take_int(&mut &take(input, 68)?[32..])
 }
 
 #[cfg(test)]

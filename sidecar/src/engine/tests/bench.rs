@@ -203,7 +203,7 @@ impl Opener for TestOpener {
                 memory: Arc::new(self.store.0.connect(&config.scope)),
             })),
             _ => Err(OpenError {
-                reason: "BackendNotBuilt",
+                reason: "SecretMissing",
                 message: "only memory here".to_owned(),
             }),
         }

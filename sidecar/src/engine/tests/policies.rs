@@ -183,7 +183,7 @@ fn a_change_that_is_taken_back_changes_nothing() {
 }
 
 #[test]
-fn a_backend_that_is_not_built_is_refused_or_the_last_good_one_kept() {
+fn a_backend_that_cannot_be_opened_is_refused_or_the_last_good_one_kept() {
     const ZOOKEEPER: &str = "{backend: {zookeeper: {servers: [\"zk:2181\"]}}}";
     on_bench(MEMORY, async |bench| {
         let applied = bench.apply(vec![settings("p", ZOOKEEPER), settings("q", ZOOKEEPER)]);
@@ -192,7 +192,7 @@ fn a_backend_that_is_not_built_is_refused_or_the_last_good_one_kept() {
         };
         assert_eq!(
             (kept.reason, refused.reason),
-            ("BackendNotBuilt", "BackendNotBuilt")
+            ("SecretMissing", "SecretMissing")
         );
         bench.grant("a");
         let q = bench.engine.policy(PolicySelector::Named("q")).unwrap();
@@ -203,7 +203,7 @@ fn a_backend_that_is_not_built_is_refused_or_the_last_good_one_kept() {
             matches!(
                 refused,
                 Err(EngineError::PolicyRefused {
-                    reason: "BackendNotBuilt",
+                    reason: "SecretMissing",
                     ..
                 })
             ),

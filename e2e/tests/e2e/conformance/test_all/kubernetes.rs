@@ -57,7 +57,7 @@ impl Server for Fixture {
         let mut access = self.server.config_of(&self.account);
         let url = format!("https://127.0.0.1:{}", self.proxy.port());
         access.cluster_url = url.parse().expect("a valid URL");
-        let backend = Kubernetes::new(config(access, scope));
+        let backend = Kubernetes::open(config(access, scope));
         Box::pin(async { Arc::new(backend) as Arc<dyn Backend> })
     }
 

@@ -14,9 +14,6 @@ use pawl_e2e::{
 use pawl_lock::Backend;
 use pawl_sidecar::backend::{Scope, zookeeper::Zookeeper};
 
-/// Long enough for a busy machine, short enough to be waited out.
-const SESSION: Duration = Duration::from_secs(4);
-
 const TICK: Duration = Duration::from_millis(500);
 
 enum Servers {
@@ -81,15 +78,15 @@ impl Drop for Fixture {
 impl Server for Fixture {
     fn connect<'a>(&'a self, scope: &'a Scope) -> BoxFuture<'a, Arc<dyn Backend>> {
         let ports: Vec<_> = self.proxies.iter().map(Proxy::port).collect();
-        let config = config(&ports, scope, SESSION);
-        let backend: Arc<dyn Backend> = Arc::new(Zookeeper::new(config));
+        let config = config(&ports, scope);
+        let backend: Arc<dyn Backend> = Arc::new(Zookeeper::open(config));
         Box::pin(async { backend })
     }
 
     fn traits(&self) -> Traits {
         Traits {
             holds_expire: true,
-            death_seen_within: SESSION + Duration::from_secs(1),
+            death_seen_within: Duration::from_secs(4),
             can_pause: true,
             can_restart: true,
             survives_restart: true,

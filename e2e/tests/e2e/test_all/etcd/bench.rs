@@ -121,7 +121,7 @@ impl Sidecar {
         Self::of(Arc::new(Etcd::open(config).unwrap()))
     }
 
-    fn of(backend: Arc<dyn Backend>) -> Self {
+    pub(crate) fn of(backend: Arc<dyn Backend>) -> Self {
         let events = Arc::new(Recorder::default());
         let mut run = JoinSet::new();
         run.spawn(Arc::clone(&backend).run(Arc::clone(&events) as Arc<dyn Events>));

@@ -168,3 +168,18 @@ async fn unused_keys_leave_nothing_behind() {
     assert!(Some(again.token) > last);
     Sidecar::at(server.url()).refused(&attempt(60)).await;
 }
+
+#[tokio::test]
+async fn keys_of_the_earlier_format_are_refused_with_the_command_that_removes_them() {
+    let server = EtcdServer::start();
+    let key = json!({"key": BASE64_STANDARD.encode("pawl/=faults|key/a\ttoken")});
+    server.call("kv/put", &key).await;
+    let a = Sidecar::at(server.url());
+    let error = a.fails(&attempt(60)).await.to_string();
+    assert!(
+        error.contains("etcdctl del --prefix 'pawl/=faults|'"),
+        "{error}"
+    );
+    server.call("kv/deleterange", &key).await;
+    a.take(&attempt(60)).await;
+}

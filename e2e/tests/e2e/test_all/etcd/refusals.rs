@@ -190,3 +190,26 @@ async fn a_single_member_is_a_finding() {
     let found = findings.iter().map(|found| (found.reason, found.is_fatal));
     assert!(found.eq([("ServerAlone", false)]), "{findings:?}");
 }
+
+/// The pause after a refused certificate is 2.5 s at least, and ends when the files change.
+#[tokio::test]
+async fn a_changed_authority_is_tried_at_once() {
+    let server = EtcdServer::start_with(EtcdOptions {
+        tls: true,
+        ..EtcdOptions::default()
+    });
+    let identity = server.client("app");
+    let files = Arc::new(parking_lot::Mutex::new((
+        1,
+        Authority::new("old").client(Some(&identity)),
+    )));
+    let (content, version) = (Arc::clone(&files), Arc::clone(&files));
+    let sidecar = Sidecar::new(EtcdConfig {
+        tls: Some(Arc::new(move || Ok(Arc::clone(&content.lock().1)))),
+        files: Arc::new(move || Some(pawl_kit::secrets::Fingerprint::of(&version.lock().0))),
+        ..config(server.url())
+    });
+    sidecar.fails(&attempt(10)).await;
+    *files.lock() = (2, server.authority().client(Some(&identity)));
+    sidecar.take(&attempt(10)).await;
+}

@@ -104,14 +104,21 @@ impl<'a> Bench<'a> {
 
     /// The only Lease of a key in the namespace.
     pub(crate) async fn lease(&self) -> Lease {
-        let all = self
+        let mut all = self
             .leases
             .list(&ListParams::default())
             .await
             .unwrap()
             .items;
+        all.retain(|lease| kube::ResourceExt::name_any(lease).starts_with("pawl.jobs.report-"));
         let [lease] = all.try_into().unwrap_or_else(|all| panic!("{all:?}"));
         lease
+    }
+
+    /// The record in that Lease.
+    pub(crate) async fn record(&self) -> Value {
+        let annotations = self.lease().await.metadata.annotations.unwrap();
+        serde_json::from_str(&annotations["pawl.dev/record"]).unwrap()
     }
 
     pub(crate) async fn edit(&self, patch: Value) {
@@ -133,7 +140,7 @@ impl<'a> Bench<'a> {
 
 impl Sidecar {
     pub(crate) fn new(config: KubernetesConfig) -> Self {
-        let backend = Arc::new(Kubernetes::new(config));
+        let backend = Arc::new(Kubernetes::open(config));
         let (sender, events) = mpsc::unbounded_channel();
         let mut run = JoinSet::new();
         run.spawn(Arc::clone(&backend).run(Arc::new(EventSender(sender))));

@@ -226,10 +226,10 @@ async fn an_outcome_that_was_lost_is_read_back() {
     front.set(None);
     let b = bench.sidecar();
     b.refused(&attempt(SHORT)).await;
+    let granted = bench.record().await["token"].clone();
     let read_back = a.take(&hold).await;
     assert!(read_back > token);
-    let spec = bench.lease().await.spec.unwrap();
-    assert_eq!(spec.lease_transitions, Some(2), "it was granted once");
+    assert_eq!(granted, read_back.get(), "it was granted once");
 }
 
 /// Attempts respect the server's `Retry-After`. Renewals retry after a second.

@@ -5,7 +5,7 @@ use pawl_kit::clock::Clock;
 use pawl_lock::{Namespace, PolicyName};
 use pawl_sidecar::backend::{
     Scope,
-    kubernetes::{ApiAccess, Budget, KubernetesConfig, Sweep},
+    kubernetes::{ApiAccess, Budget, KubernetesConfig},
 };
 
 /// The namespace of the locks.
@@ -25,7 +25,7 @@ pub(crate) fn config(access: kube::Config, scope: &Scope) -> KubernetesConfig {
         scope: scope.clone(),
         access: ApiAccess::Given(Box::new(access)),
         budget: Budget::default(),
-        sweep: Sweep::default(),
+        unused_after: std::time::Duration::from_mins(10),
         clock: Clock::system(),
     }
 }

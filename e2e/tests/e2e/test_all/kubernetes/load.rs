@@ -4,14 +4,14 @@ use std::{collections::BTreeMap, time::Duration};
 
 use pawl_e2e::{server::kubernetes::Front, sidecar::Sidecar as Process};
 use pawl_lock::{
-    Backend as _, Key,
-    backend::{AcquireRequest, Acquired, Category},
+    Key,
+    backend::{AcquireRequest, Renewed},
     profile::Profile,
 };
-use tokio::time::{Instant, sleep};
+use tokio::time::sleep;
 
 use crate::test_all::kubernetes::{
-    bench::{Bench, PATIENCE, SHORT, attempt, shared},
+    bench::{Bench, SHORT, attempt, shared},
     faults::process,
 };
 
@@ -25,8 +25,8 @@ fn sum(counts: &BTreeMap<String, u32>, methods: &[&str]) -> u32 {
         .sum()
 }
 
-/// The limits for a minute: 3 requests for an idle sidecar, 3 writes per ttl for a held lock, and 6 writes and as many
-/// reads for a waiter.
+/// An idle sidecar checks its server. A holder beats three times a ttl and reads its record every second time. A waiter writes its place,
+/// and reads the record and the pulse.
 #[tokio::test]
 async fn requests_are_few() {
     let server = shared();
@@ -78,13 +78,13 @@ async fn requests_are_few() {
     let writes = sum(&counts[1], &["PUT"]);
     assert!((15..=24).contains(&writes), "holder: {:?}", counts[1]);
     assert!(
-        sum(&counts[1], &["GET", "WATCH"]) <= 6,
+        sum(&counts[1], &["GET", "WATCH"]) <= 14,
         "holder: {:?}",
         counts[1]
     );
     assert!(sum(&counts[2], &["PUT"]) <= 8, "waiter: {:?}", counts[2]);
     assert!(
-        sum(&counts[2], &["GET", "WATCH"]) <= 12,
+        sum(&counts[2], &["GET", "WATCH"]) <= 24,
         "waiter: {:?}",
         counts[2]
     );
@@ -118,28 +118,32 @@ async fn a_cycle_is_two_requests() {
     );
 }
 
-/// A sidecar refuses more holds than it can renew, says so, and accepts new ones when earlier ones have ended.
+/// Many holds are renewed by one write, watched by one request and read by one list.
 #[tokio::test]
-async fn no_more_is_held_than_can_be_renewed() {
+async fn many_holds_cost_few_requests() {
     let bench = Bench::new(shared()).await;
-    let a = bench.sidecar();
-    let another = |n: u32| AcquireRequest {
-        key: Key::try_new(&format!("key/{n}")).unwrap(),
-        ..attempt(SHORT)
+    let front = Front::start(bench.server).await;
+    let a = bench.sidecar_behind(&front);
+    let ttl = Duration::from_secs(15);
+    let take = async |number: u32| {
+        let hold = AcquireRequest {
+            key: Key::try_new(&format!("key/{number}")).unwrap(),
+            ..attempt(ttl)
+        };
+        (a.take(&hold).await, hold)
     };
-    let mut held = 0;
-    let error = loop {
-        match a.backend.acquire(&another(held)).await {
-            Ok(acquired) => assert!(matches!(acquired, Acquired::Granted(_)), "{acquired:?}"),
-            Err(error) => break error,
+    let holds = futures::future::join_all((0..100).map(take)).await;
+    for round in 0..5 {
+        let renewals = holds.iter().map(|(token, hold)| a.renew(hold, *token));
+        for renewed in futures::future::join_all(renewals).await {
+            assert!(matches!(renewed, Renewed::Extended { .. }), "{renewed:?}");
         }
-        held += 1;
-        assert!(held < 100, "there is no end to it");
-    };
-    assert_eq!((held, error.category()), (62, Category::Full), "{error}");
-    let start = Instant::now();
-    while let Err(error) = a.backend.acquire(&another(held)).await {
-        assert!(start.elapsed() < PATIENCE, "{error}");
-        sleep(Duration::from_millis(200)).await;
+        if round == 0 {
+            front.counts();
+        }
+        sleep(ttl / 5).await;
     }
+    let counts = front.counts();
+    assert_eq!(sum(&counts, &["PUT", "POST"]), 4, "{counts:?}");
+    assert!(sum(&counts, &["GET", "WATCH"]) <= 6, "{counts:?}");
 }

@@ -4,10 +4,8 @@ use std::time::Duration;
 
 use pawl_lock::{
     Backend as _, FencingToken,
-    backend::{BackendEvent, Category, Outcome, Renewed},
-    lease::Mode,
+    backend::{AcquireRequest, BackendEvent, Category, Outcome, Place, Renewed},
 };
-use pawl_sidecar::backend::kubernetes::Sweep;
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
@@ -23,15 +21,14 @@ async fn a_lease_can_be_read() {
     let lease = bench.lease().await;
     let name = lease.metadata.name.clone().unwrap();
     assert!(name.starts_with("pawl.jobs.report-daily-"), "{name}");
-    let annotations = lease.metadata.annotations.unwrap();
-    assert_eq!(annotations["pawl.dev/key"], "report/daily");
-    assert_eq!(annotations["pawl.dev/token"], token.to_string());
+    let record = bench.record().await;
+    assert_eq!(record["key"], "report/daily");
+    assert_eq!(record["token"], token.get());
     assert_eq!(lease.metadata.labels.unwrap()["pawl.dev/policy"], "jobs");
     let spec = lease.spec.unwrap();
     let holder = spec.holder_identity.unwrap();
-    assert!(holder.starts_with("worker-1 (pawl "), "{holder}");
+    assert_eq!(holder, "worker-1");
     assert_eq!(spec.lease_duration_seconds, Some(8), "the ttl, rounded up");
-    assert_eq!(spec.lease_transitions, Some(1));
     assert!(spec.acquire_time.is_some() && spec.renew_time.is_some());
     a.release(&hold, token).await;
     let spec = bench.lease().await.spec.unwrap();
@@ -61,6 +58,21 @@ async fn deletion_ends_a_hold() {
     let mut a = bench.sidecar();
     let hold = attempt(Duration::from_mins(1));
     let token = a.take(&hold).await;
+    // The event shows that the watch has begun.
+    let place = Some(Place {
+        age: Duration::ZERO,
+        keep: PATIENCE,
+        request: 0,
+    });
+    bench
+        .sidecar()
+        .refused(&AcquireRequest {
+            place,
+            ..attempt(SHORT)
+        })
+        .await;
+    a.wait_for(|event| matches!(event, BackendEvent::Wanted { .. }))
+        .await;
     bench.delete().await;
     a.wait_for(|event| matches!(event, BackendEvent::SessionLost { .. }))
         .await;
@@ -72,32 +84,35 @@ async fn deletion_ends_a_hold() {
 /// An edited record causes an error and never a grant. After its deletion, locks work again.
 #[tokio::test]
 async fn an_edited_object_is_an_error() {
-    let edits: [(&str, Value); 7] = [
-        ("pawl.dev/lock", json!("{}")),
-        ("pawl.dev/lock", json!("not JSON")),
-        ("pawl.dev/lock", Value::Null),
-        ("pawl.dev/token", json!("5")),
-        ("pawl.dev/token", json!("-1")),
-        ("pawl.dev/fence", json!("99")),
-        ("pawl.dev/scope", Value::Null),
+    let other =
+        r#"{"format":1,"key":"report/weekly","revision":1,"writtenMs":1,"token":1,"claims":[]}"#;
+    let edits = [
+        (json!("not JSON"), "not a record of Pawl"),
+        // As the Lease of another program, or of a Pawl from before the lock record.
+        (Value::Null, "not a record of Pawl"),
+        (json!(other), "report/weekly"),
     ];
     let bench = Bench::new(shared()).await;
-    for (name, value) in edits {
+    for (value, name) in edits {
         let hold = attempt(SHORT);
         let a = bench.sidecar();
         let token = a.take(&hold).await;
         bench
-            .edit(json!({"metadata": {"annotations": {name: value}}}))
+            .edit(json!({"metadata": {"annotations": {"pawl.dev/record": value}}}))
             .await;
         for sidecar in [&bench.sidecar(), &a] {
             let error = sidecar.backend.acquire(&attempt(SHORT)).await.unwrap_err();
             let seen = (error.category(), error.outcome());
             assert_eq!(
                 seen,
-                (Category::Protocol, Outcome::NotApplied),
+                (Category::Config, Outcome::NotApplied),
                 "{name} {value}"
             );
             assert!(error.to_string().contains(name), "{error}");
+            assert!(
+                error.to_string().contains("kubectl delete lease -n team-"),
+                "{error}"
+            );
         }
         bench.delete().await;
         let next = attempt(SHORT);
@@ -106,27 +121,6 @@ async fn an_edited_object_is_an_error() {
         a.release(&next, after).await;
         bench.delete().await;
     }
-}
-
-/// An object of another key is refused, not shared.
-#[tokio::test]
-async fn another_keys_object_is_refused() {
-    let bench = Bench::new(shared()).await;
-    let a = bench.sidecar();
-    let hold = attempt(SHORT);
-    let token = a.take(&hold).await;
-    a.release(&hold, token).await;
-    bench
-        .edit(json!({"metadata": {"annotations": {"pawl.dev/key": "report/weekly"}}}))
-        .await;
-    let error = bench
-        .sidecar()
-        .backend
-        .acquire(&attempt(SHORT))
-        .await
-        .unwrap_err();
-    assert_eq!(error.category(), Category::Unsafe, "{error}");
-    assert!(error.to_string().contains("report/weekly"), "{error}");
 }
 
 /// Wall-clock times in the object do not end a hold, whether they are in the past or in the future.
@@ -142,56 +136,9 @@ async fn written_times_are_not_trusted() {
             .edit(json!({"spec": {"renewTime": time, "acquireTime": time}}))
             .await;
         b.refused(&attempt(SHORT)).await;
-        // After the edit the hold belongs to another program, with its own duration from when it was observed.
         b.take_in_the_end(&attempt(SHORT)).await;
         assert!(taken.elapsed() >= SHORT, "{:?}", taken.elapsed());
     }
-}
-
-/// A spec with a holder but without a duration never expires, and is reported as an error.
-#[tokio::test]
-async fn a_holder_without_a_duration_is_an_error() {
-    let bench = Bench::new(shared()).await;
-    let a = bench.sidecar();
-    let hold = attempt(SHORT);
-    let token = a.take(&hold).await;
-    a.release(&hold, token).await;
-    bench
-        .edit(json!({"spec": {"holderIdentity": "me", "leaseDurationSeconds": null}}))
-        .await;
-    let error = bench
-        .sidecar()
-        .backend
-        .acquire(&attempt(SHORT))
-        .await
-        .unwrap_err();
-    assert_eq!(error.category(), Category::Protocol, "{error}");
-}
-
-/// The number of shared holders is limited, and the error says so.
-#[tokio::test]
-async fn the_number_of_shared_holders_is_limited() {
-    let bench = Bench::new(shared()).await;
-    let shared = || pawl_lock::backend::AcquireRequest {
-        mode: Mode::Shared,
-        ..attempt(Duration::from_mins(50))
-    };
-    let first = bench.sidecar();
-    let mut holders = 0;
-    let error = loop {
-        match first.backend.acquire(&shared()).await {
-            Ok(acquired) => assert!(matches!(acquired, pawl_lock::backend::Acquired::Granted(_))),
-            Err(error) => break error,
-        }
-        holders += 1;
-        assert!(holders <= 200, "more than fit");
-    };
-    assert_eq!(
-        (holders, error.category()),
-        (200, Category::Full),
-        "{error}"
-    );
-    assert!(error.to_string().contains("200 shared holders"), "{error}");
 }
 
 /// Unused objects are deleted. Those that are held, fenced or were used recently remain.
@@ -199,14 +146,10 @@ async fn the_number_of_shared_holders_is_limited() {
 async fn unused_objects_are_swept() {
     let bench = Bench::new(shared()).await;
     let mut config = bench.config();
-    config.sweep = Sweep {
-        every: Duration::from_secs(3),
-        unused_for: Duration::from_secs(1),
-        unfenced_for: Duration::from_hours(1),
-    };
+    config.unused_after = Duration::from_secs(2);
     let a = Sidecar::new(config);
     let key = |name: &str| pawl_lock::Key::try_new(name).unwrap();
-    let of = |name| pawl_lock::backend::AcquireRequest {
+    let of = |name| AcquireRequest {
         key: key(name),
         ..attempt(Duration::from_secs(6))
     };
@@ -230,8 +173,14 @@ async fn unused_objects_are_swept() {
                 .metadata
                 .annotations
                 .as_ref()?
-                .get("pawl.dev/key")
-                .cloned()
+                .get("pawl.dev/record")
+                .and_then(|record| {
+                    Some(
+                        serde_json::from_str::<Value>(record).ok()?["key"]
+                            .as_str()?
+                            .to_owned(),
+                    )
+                })
         });
         let mut keys: Vec<_> = keys.collect();
         keys.sort();

@@ -27,7 +27,7 @@ async fn refused(url: &str, trusted: &str) -> BackendError {
     let mut access = kube::Config::new(url.parse().unwrap());
     access.root_cert = Some(vec![der(trusted).to_vec()]);
     let scope = Scope::with_prefix("tls").unwrap();
-    let backend = Kubernetes::new(fixture::config(access, &scope));
+    let backend = Kubernetes::open(fixture::config(access, &scope));
     let error = backend.check().await.unwrap_err();
     assert_eq!(
         (error.category(), error.outcome()),

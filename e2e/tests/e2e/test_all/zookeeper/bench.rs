@@ -26,8 +26,8 @@ use crate::test_all::zookeeper::fixture;
 
 /// How long anything that must happen may take on a busy machine.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(20);
-/// The timeout of the sessions.
-pub(crate) const SESSION: Duration = Duration::from_secs(6);
+/// The ttl of the holds.
+pub(crate) const TTL: Duration = Duration::from_secs(6);
 /// The tick of the servers.
 pub(crate) const TICK: Duration = Duration::from_millis(500);
 
@@ -57,11 +57,11 @@ impl Events for Unheard {
 
 impl Sidecar {
     pub(crate) fn at(port: u16, scope: &Scope) -> Self {
-        Self::with(fixture::config(&[port], scope, SESSION))
+        Self::with(fixture::config(&[port], scope))
     }
 
     pub(crate) fn with(config: ZookeeperConfig) -> Self {
-        let backend: Arc<dyn Backend> = Arc::new(Zookeeper::new(config));
+        let backend: Arc<dyn Backend> = Arc::new(Zookeeper::open(config));
         let mut run = JoinSet::new();
         run.spawn(Arc::clone(&backend).run(Arc::new(Unheard)));
         Self { backend, _run: run }
@@ -69,7 +69,7 @@ impl Sidecar {
 
     /// One that knows all members of an ensemble.
     pub(crate) fn among(ports: &[u16], scope: &Scope) -> Self {
-        Self::with(fixture::config(ports, scope, SESSION))
+        Self::with(fixture::config(ports, scope))
     }
 
     pub(crate) async fn take(&self, request: &AcquireRequest) -> Granted {
@@ -152,7 +152,7 @@ pub(crate) fn attempt() -> AcquireRequest {
         key: Key::try_new("report/daily").unwrap(),
         hold: HoldId::from_bits(rand::random()),
         mode: Mode::Exclusive,
-        ttl: Ttl::try_new(SESSION).unwrap(),
+        ttl: Ttl::try_new(TTL).unwrap(),
         order: Order::Fifo,
         place: None,
         lock_delay: Duration::ZERO,

@@ -7,10 +7,7 @@ use pawl_lock::{
     Backend,
     backend::{Category, Outcome},
 };
-use pawl_sidecar::backend::{
-    Scope,
-    zookeeper::{Credentials, ZookeeperConfig},
-};
+use pawl_sidecar::backend::{Login, Scope, zookeeper::ZookeeperConfig};
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
     net::TcpListener,
@@ -19,7 +16,7 @@ use tokio::{
 };
 
 use crate::test_all::zookeeper::{
-    bench::{SESSION, Sidecar, attempt, scope, shared},
+    bench::{Sidecar, attempt, scope, shared},
     fixture::config,
 };
 
@@ -71,12 +68,12 @@ async fn an_endpoint_that_is_no_zookeeper_is_named() {
 }
 
 fn as_user(username: &str, password: &str, config: ZookeeperConfig) -> ZookeeperConfig {
-    let credentials = Credentials {
+    let credentials = Login {
         username: username.to_owned(),
-        password: password.to_owned(),
+        password: pawl_kit::secrets::Secret::new(password.to_owned()),
     };
     ZookeeperConfig {
-        credentials: Some(Arc::new(move || Ok(credentials.clone()))),
+        login: Arc::new(move || Ok(Some(credentials.clone()))),
         ..config
     }
 }
@@ -87,7 +84,7 @@ async fn a_wrong_login_is_named() {
     let scope = scope();
     let config = || ZookeeperConfig {
         chroot: format!("/login-{:x}", rand::random::<u32>()),
-        ..config(&[shared().port()], &scope, SESSION)
+        ..config(&[shared().port()], &scope)
     };
     let open = config();
     let owner = Sidecar::with(as_user("pawl", "right", open.clone()));
@@ -114,13 +111,24 @@ async fn findings(backend: &dyn Backend) -> Vec<&'static str> {
     findings.iter().map(|found| found.reason).collect()
 }
 
-/// The server has no others, and keeps sessions for 20 ticks at most, which are 10 s here.
 #[tokio::test]
-async fn unsafe_settings_that_the_server_shows_are_findings() {
-    let config = |timeout| config(&[shared().port()], &scope(), timeout);
-    let good = Sidecar::with(config(SESSION));
-    assert_eq!(findings(&*good.backend).await, ["ServerAlone"]);
-    let long = Sidecar::with(config(Duration::from_secs(30)));
-    let expected = ["SessionTimeoutChanged", "ServerAlone"];
-    assert_eq!(findings(&*long.backend).await, expected);
+async fn a_single_server_is_a_finding() {
+    let sidecar = Sidecar::at(shared().port(), &scope());
+    assert_eq!(findings(&*sidecar.backend).await, ["ServerAlone"]);
+}
+
+/// Before the lock record, the node of a scope had no data.
+#[tokio::test]
+async fn nodes_of_the_earlier_format_are_refused_with_the_command_that_removes_them() {
+    shared().run(&["create", "/earlier"]);
+    shared().run(&["create", "/earlier/%3Dold"]);
+    let sidecar = Sidecar::with(ZookeeperConfig {
+        chroot: "/earlier".to_owned(),
+        ..config(&[shared().port()], &Scope::with_prefix("old").unwrap())
+    });
+    let error = sidecar.fails(&attempt()).await.to_string();
+    assert!(
+        error.ends_with("zkCli.sh deleteall /earlier/%3Dold"),
+        "{error}"
+    );
 }

@@ -3,25 +3,21 @@
 use std::{sync::Arc, time::Duration};
 
 use pawl_kit::clock::Clock;
-use pawl_sidecar::backend::{
-    Scope,
-    zookeeper::{Sweep, ZookeeperConfig},
-};
+use pawl_sidecar::backend::{Scope, zookeeper::ZookeeperConfig};
 
 /// The configuration of a sidecar that reaches the servers at these ports.
-pub(crate) fn config(ports: &[u16], scope: &Scope, session_timeout: Duration) -> ZookeeperConfig {
+pub(crate) fn config(ports: &[u16], scope: &Scope) -> ZookeeperConfig {
     ZookeeperConfig {
         servers: ports
             .iter()
             .map(|port| format!("127.0.0.1:{port}"))
             .collect(),
         chroot: "/pawl/tests".to_owned(),
-        session_timeout,
-        credentials: None,
+        login: Arc::new(|| Ok(None)),
         tls: None,
         files: Arc::new(|| None),
         scope: scope.clone(),
-        sweep: Sweep::default(),
+        unused_after: Duration::from_mins(2),
         clock: Clock::system(),
     }
 }

@@ -5,7 +5,7 @@ use rustix::process::Signal;
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::test_all::zookeeper::bench::{PATIENCE, SESSION, TICK, shared};
+use crate::test_all::zookeeper::bench::{PATIENCE, TICK, TTL, shared};
 
 async fn until(stream: &mut Stream, event: &str) -> Value {
     let heard = async {
@@ -32,7 +32,7 @@ async fn held(sidecar: &Process) -> (Stream, u64) {
     (stream, grant["fencingToken"].as_u64().unwrap())
 }
 
-/// The server is stopped: the application is notified of the loss before the session can end.
+/// The server is stopped: the application is notified of the loss before the ttl has passed.
 #[tokio::test]
 async fn a_server_that_stands_still_ends_a_lease_in_time() {
     let server = ZookeeperServer::start(TICK);
@@ -40,9 +40,8 @@ async fn a_server_that_stands_still_ends_a_lease_in_time() {
         "purpose": "Correctness",
         "backend": {"zookeeper": {
             "servers": [format!("127.0.0.1:{}", server.port())],
-            "sessionTimeout": "6s",
         }},
-        "lease": {"ttl": "20s", "retain": "0s"},
+        "lease": {"ttl": "6s", "retain": "0s"},
     });
     let sidecar = Process::start(&spec).await;
     let (mut stream, token) = held(&sidecar).await;
@@ -52,14 +51,14 @@ async fn a_server_that_stands_still_ends_a_lease_in_time() {
     until(&mut stream, "uncertain").await;
     until(&mut stream, "lost").await;
     let after = paused.elapsed();
-    assert!(after < SESSION, "it was notified after {after:?}");
-    sleep((SESSION + TICK).saturating_sub(paused.elapsed())).await;
+    assert!(after < TTL, "it was notified after {after:?}");
+    sleep((TTL + TICK).saturating_sub(paused.elapsed())).await;
     server.resume();
     let (_stream, next) = held(&sidecar).await;
     assert!(next > token, "{next} after {token}");
 }
 
-/// The next holder is served when the session of a sidecar that is stopped has expired. When it continues, its application
+/// The next holder is served when the hold of a sidecar that is stopped has expired. When it continues, its application
 /// is notified of the loss first.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_sidecar_that_is_stopped_loses_its_lease_and_says_so() {
@@ -67,9 +66,8 @@ async fn a_sidecar_that_is_stopped_loses_its_lease_and_says_so() {
         "purpose": "Correctness",
         "backend": {"zookeeper": {
             "servers": [format!("127.0.0.1:{}", shared().port())],
-            "sessionTimeout": "6s",
         }},
-        "lease": {"ttl": "20s"},
+        "lease": {"ttl": "6s"},
     });
     let (one, other) = tokio::join!(
         Process::start_as("one", &spec),

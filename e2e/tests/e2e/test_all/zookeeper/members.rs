@@ -15,7 +15,7 @@ use tokio::{
     time::{Instant, timeout},
 };
 
-use crate::test_all::zookeeper::bench::{PATIENCE, SESSION, Sidecar, TICK, attempt, scope};
+use crate::test_all::zookeeper::bench::{PATIENCE, Sidecar, TICK, TTL, attempt, scope};
 
 /// A hold survives each member, the leader too, and is exclusive throughout.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -55,9 +55,9 @@ async fn believe(
 ) -> Instant {
     loop {
         let called = Instant::now();
-        match timeout(SESSION / 6, holder.renewed(hold, granted)).await {
+        match timeout(TTL / 6, holder.renewed(hold, granted)).await {
             Ok(Renewed::Extended { valid_for, .. }) => {
-                believed = believed.max(called + valid_for.expect("the session bounds the belief"));
+                believed = believed.max(called + valid_for.unwrap_or(TTL));
             }
             Ok(Renewed::NotOwner) => return believed,
             Err(_) => {}
@@ -70,7 +70,7 @@ async fn believe(
 /// go on at one of the others.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_member_that_is_cut_off_extends_no_hold() {
-    // It serves its clients for longer than their sessions last.
+    // It serves its clients for longer than their holds last.
     let patience = 40;
     let ensemble = block_in_place(|| ZookeeperEnsemble::start(TICK, patience));
     assert_ne!(ensemble.leader(), 0, "the first member starts last");
@@ -97,7 +97,7 @@ async fn a_member_that_is_cut_off_extends_no_hold() {
     links[1..].iter().for_each(|link| link.set(Fault::None));
     let asked = Instant::now();
     let granted = bound.take(&first).await;
-    let believed = asked + granted.valid_for.expect("the session bounds the belief");
+    let believed = asked + granted.valid_for.unwrap_or(TTL);
     ensemble.isolate_first(true);
     let cut = Instant::now();
     let successor = async {
@@ -111,8 +111,8 @@ async fn a_member_that_is_cut_off_extends_no_hold() {
         taken
     };
     let renewals = async {
-        while cut.elapsed() < SESSION / 2 {
-            let _ = timeout(SESSION / 6, mobile.renewed(&second, &kept)).await;
+        while cut.elapsed() < TTL {
+            let _ = timeout(TTL / 6, mobile.renewed(&second, &kept)).await;
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
     };

@@ -13,7 +13,7 @@ use tokio::{
     time::{Instant, sleep},
 };
 
-use crate::test_all::zookeeper::bench::{PATIENCE, SESSION, Sidecar, TICK, attempt, scope};
+use crate::test_all::zookeeper::bench::{PATIENCE, Sidecar, TICK, TTL, attempt, scope};
 
 /// The renewals of all holds share one write and read nothing. A waiter is noticed nevertheless.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -34,8 +34,12 @@ async fn renewals_cost_one_write_for_all_holds() {
             ..attempt()
         };
         let granted = a.take(&hold).await;
+        // The first renewal attaches the hold to the pulse.
+        a.renewed(&hold, &granted).await;
         holds.push((hold, granted));
     }
+    // The last watches begin.
+    sleep(TTL / 10).await;
     let (before, start) = (server.received(), Instant::now());
     for _ in 0..ROUNDS {
         let renewals = holds.iter().map(|(hold, granted)| a.renewed(hold, granted));
@@ -45,11 +49,11 @@ async fn renewals_cost_one_write_for_all_holds() {
             };
             assert_eq!(wanted, None);
         }
-        sleep(SESSION / 10).await;
+        sleep(TTL / 10).await;
     }
     let requests = server.received() - before;
-    // Of both sidecars: a write or a ping each tenth of the timeout. The status is a request too.
-    let tenths = start.elapsed().as_millis() / (SESSION / 10).as_millis();
+    // Of both sidecars: a write or a ping in each round at most. The status is a request too.
+    let tenths = start.elapsed().as_millis() / (TTL / 10).as_millis();
     let most = usize::try_from(tenths * 2 + 3).unwrap();
     assert!(requests <= most, "{requests} requests, not {most}");
 

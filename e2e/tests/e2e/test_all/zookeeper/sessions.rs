@@ -1,4 +1,4 @@
-//! The link or the server is gone for less and for more than the session's timeout.
+//! The link or the server is gone for less and for more than the ttl.
 
 use std::time::Duration;
 
@@ -12,11 +12,11 @@ use pawl_lock::{
 };
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::test_all::zookeeper::bench::{PATIENCE, SESSION, Sidecar, TICK, attempt, scope, shared};
+use crate::test_all::zookeeper::bench::{PATIENCE, Sidecar, TICK, TTL, attempt, scope, shared};
 
 #[tokio::test]
-async fn a_hold_survives_a_link_that_is_dropped_for_less_than_the_timeout() {
-    for time in [SESSION / 3, SESSION / 3 * 2] {
+async fn a_hold_survives_a_link_that_is_dropped_for_less_than_the_ttl() {
+    for time in [TTL / 3, TTL / 3 * 2] {
         survives(time).await;
     }
 }
@@ -41,7 +41,7 @@ async fn survives(time: Duration) {
 
 /// The holder's belief ends before the server gives the key to another.
 #[tokio::test]
-async fn a_hold_ends_with_a_link_that_is_dropped_for_longer_than_the_timeout() {
+async fn a_hold_ends_with_a_link_that_is_dropped_for_longer_than_the_ttl() {
     let scope = scope();
     let proxy = Proxy::start(shared().port()).await;
     let (a, b) = (
@@ -54,20 +54,20 @@ async fn a_hold_ends_with_a_link_that_is_dropped_for_longer_than_the_timeout() {
     let Renewed::Extended { valid_for, .. } = a.renewed(&hold, &granted).await else {
         panic!("it is held");
     };
-    let believed = valid_for.expect("the session bounds the belief");
-    assert!(believed > SESSION / 3 && believed < SESSION, "{believed:?}");
+    let believed = valid_for.unwrap_or(TTL);
+    assert!(believed > TTL / 3 && believed <= TTL, "{believed:?}");
     proxy.set(Fault::HoldAll);
     let next = b.take_in_the_end(&attempt()).await;
     assert!(asked.elapsed() > believed, "it was freed early");
     assert!(next.token > granted.token);
-    sleep((SESSION / 3 * 4).saturating_sub(asked.elapsed())).await;
+    sleep((TTL / 3 * 4).saturating_sub(asked.elapsed())).await;
     proxy.cut();
     proxy.set(Fault::None);
     assert_eq!(a.renewed(&hold, &granted).await, Renewed::NotOwner);
     a.refused_in_the_end(&attempt()).await;
 }
 
-/// A holder and a waiter are as before when the server comes back within the timeout.
+/// A holder and a waiter are as before when the server comes back within the ttl.
 #[tokio::test]
 async fn a_killed_server_remembers_holder_and_queue() {
     let server = ZookeeperServer::start(TICK);
@@ -76,7 +76,8 @@ async fn a_killed_server_remembers_holder_and_queue() {
         Sidecar::at(server.port(), &scope),
         Sidecar::at(server.port(), &scope),
     );
-    let hold = attempt();
+    let mut hold = attempt();
+    hold.ttl = pawl_lock::Ttl::MAX;
     let granted = a.take(&hold).await;
     let mut waiting = attempt();
     waiting.place = Some(Place {
@@ -102,13 +103,11 @@ async fn a_connection_that_falls_silent_is_replaced() {
     let hold = attempt();
     let granted = a.take(&hold).await;
     let before = proxy.accepted();
-    // Until then a renewal shares the write of the grant.
-    sleep(SESSION / 10).await;
     proxy.set(Fault::Stall);
     let stalled = Instant::now();
     let renewed = a.renewed(&hold, &granted).await;
     assert!(matches!(renewed, Renewed::Extended { .. }), "{renewed:?}");
-    assert!(stalled.elapsed() < SESSION / 2, "{:?}", stalled.elapsed());
+    assert!(stalled.elapsed() < TTL / 2, "{:?}", stalled.elapsed());
     assert!(proxy.accepted() > before);
 }
 
@@ -133,7 +132,7 @@ async fn a_delayed_call_of_an_abandoned_attempt_takes_nothing() {
             sleep(Duration::from_millis(pause)).await;
             proxy.set(Fault::Delay);
         };
-        let (acquired, ()) = tokio::join!(timeout(SESSION / 8, a.backend.acquire(&hold)), delayed);
+        let (acquired, ()) = tokio::join!(timeout(TTL / 8, a.backend.acquire(&hold)), delayed);
         let abandonment = AbandonRequest {
             key: hold.key.clone(),
             hold: hold.hold,

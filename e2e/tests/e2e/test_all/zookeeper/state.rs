@@ -14,7 +14,6 @@ use pawl_lock::{
     backend::{AcquireRequest, Acquired, Outcome, ReleaseRequest, Renewed},
     profile::Profile,
 };
-use pawl_sidecar::backend::zookeeper::Sweep;
 use rand::RngExt as _;
 use tempfile::TempDir;
 use tokio::{
@@ -23,7 +22,7 @@ use tokio::{
 };
 
 use crate::test_all::zookeeper::{
-    bench::{PATIENCE, SESSION, Sidecar, TICK, attempt, scope, shared},
+    bench::{PATIENCE, Sidecar, TICK, TTL, attempt, scope, shared},
     fixture::config,
 };
 
@@ -81,9 +80,9 @@ async fn an_outcome_that_was_lost_is_read_back() {
     }
 }
 
-/// A session lives as long as its sidecar. A hold that the sidecar does not renew ends nevertheless, and the others last.
+/// A pulse lives as long as its sidecar. A hold that the sidecar does not renew ends nevertheless, and the others last.
 #[tokio::test]
-async fn a_hold_that_is_not_renewed_ends_although_its_session_lives() {
+async fn a_hold_that_is_not_renewed_ends_although_its_pulse_lives() {
     let scope = scope();
     let (a, b) = (
         Sidecar::at(shared().port(), &scope),
@@ -96,18 +95,18 @@ async fn a_hold_that_is_not_renewed_ends_although_its_session_lives() {
             ..attempt()
         },
     );
-    a.take(&hold).await;
+    a.renewed(&hold, &a.take(&hold).await).await;
     let granted = a.take(&kept).await;
     let taken = async {
         let start = Instant::now();
         b.take_in_the_end(&attempt()).await;
-        assert!(start.elapsed() < SESSION * 2, "{:?}", start.elapsed());
+        assert!(start.elapsed() < TTL * 2, "{:?}", start.elapsed());
     };
     let renewals = async {
         loop {
             let renewed = a.renewed(&kept, &granted).await;
             assert!(matches!(renewed, Renewed::Extended { .. }), "{renewed:?}");
-            sleep(SESSION / 4).await;
+            sleep(TTL / 4).await;
         }
     };
     tokio::select! {
@@ -121,12 +120,8 @@ async fn a_hold_that_is_not_renewed_ends_although_its_session_lives() {
 async fn many_distinct_keys_leave_nothing_behind() {
     let server = ZookeeperServer::start(TICK);
     let scope = scope();
-    let mut configuration = config(&[server.port()], &scope, SESSION);
-    configuration.sweep = Sweep {
-        every: Duration::from_millis(1),
-        unused_for: Duration::from_secs(1),
-        unfenced_for: Duration::from_mins(1),
-    };
+    let mut configuration = config(&[server.port()], &scope);
+    configuration.unused_after = Duration::from_secs(1);
     let other = Sidecar::at(server.port(), &scope);
     let key = |n: u32| Key::try_new(&format!("key/{n}")).unwrap();
     let held = AcquireRequest {
@@ -162,7 +157,8 @@ async fn many_distinct_keys_leave_nothing_behind() {
     let sweeper = Sidecar::with(configuration);
     sweeper.backend.check().await.unwrap();
     let start = Instant::now();
-    while server.nodes() > before - last_key as usize {
+    // The sweep has a node of its own.
+    while server.nodes() > before + 1 - last_key as usize {
         let left = server.nodes();
         assert!(
             start.elapsed() < PATIENCE + used,
@@ -192,34 +188,40 @@ async fn many_distinct_keys_leave_nothing_behind() {
     assert!(sweeper.take(&again).await.token > last);
 }
 
-/// The end of a child frees the key only when its holder has stopped to rely on it, however it ended.
+/// A node that was deleted and created anew reaches the version that a sidecar remembers of the old one, with a free key.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_that_is_deleted_by_hand_frees_nothing_early() {
+async fn a_version_that_returns_after_a_deletion_is_not_written_on() {
     let server = block_in_place(|| ZookeeperServer::start(TICK));
-    let scope = scope();
-    let (a, b) = (
-        Sidecar::at(server.port(), &scope),
-        Sidecar::at(server.port(), &scope),
-    );
-    let hold = attempt();
-    let granted = a.take(&hold).await;
-    let called = Instant::now();
-    let Renewed::Extended { valid_for, .. } = a.renewed(&hold, &granted).await else {
-        panic!("it is held");
-    };
-    let promised = called + valid_for.expect("the session bounds the belief");
-    let nodes = server.run(&["ls", "-R", "/pawl"]);
-    let id = hold.hold.to_string();
-    let child = nodes.lines().find(|path| path.contains(&id)).expect(&nodes);
-    server.run(&["delete", child]);
-    assert!(
-        Instant::now() < promised,
-        "the machine is too busy for this test"
-    );
-    let next = b.take_in_the_end(&attempt()).await;
-    assert!(Instant::now() >= promised, "it was freed early");
-    assert!(next.token > granted.token);
-    assert_eq!(a.renewed(&hold, &granted).await, Renewed::NotOwner);
+    let mut configuration = config(&[server.port()], &scope());
+    // It does not run, so no watch corrects what it remembers.
+    let old: &dyn pawl_lock::Backend =
+        &pawl_sidecar::backend::zookeeper::Zookeeper::open(configuration.clone());
+    let AcquireRequest {
+        key,
+        hold,
+        mode,
+        ttl,
+        ..
+    } = attempt();
+    // This writes version 0 of a record without claims.
+    old.abandon(&pawl_lock::backend::AbandonRequest {
+        key,
+        hold,
+        mode,
+        ttl,
+    })
+    .await
+    .unwrap();
+    configuration.unused_after = Duration::from_secs(1);
+    let new = Sidecar::with(configuration);
+    let start = Instant::now();
+    while block_in_place(|| server.run(&["ls", "-R", "/pawl"])).contains("report-daily") {
+        assert!(start.elapsed() < PATIENCE, "the record stays");
+        sleep(Duration::from_secs(1)).await;
+    }
+    new.take(&attempt()).await;
+    let acquired = old.acquire(&attempt()).await.unwrap();
+    assert!(matches!(acquired, Acquired::Busy(_)), "{acquired:?}");
 }
 
 /// Tokens climb when all nodes are deleted, and when the server goes on with an old copy of its data.
@@ -268,8 +270,12 @@ async fn a_cycle_costs_a_few_round_trips() {
     let scope = scope();
     let server = Distance::to(shared().port()).await;
     let sidecar = Sidecar::at(server.port(), &scope);
-    let cycle = async |_| {
-        let hold = attempt();
+    let other = Sidecar::at(server.port(), &scope);
+    let cycle = async |sidecar: &Sidecar, number: u32| {
+        let hold = AcquireRequest {
+            key: Key::try_new(&format!("key/{number}")).unwrap(),
+            ..attempt()
+        };
         let token = sidecar.take(&hold).await.token;
         let release = ReleaseRequest {
             key: hold.key.clone(),
@@ -280,5 +286,9 @@ async fn a_cycle_costs_a_few_round_trips() {
         };
         assert!(sidecar.backend.release(&release).await.unwrap().was_owner);
     };
-    assert_eq!(round_trips(cycle).await, Profile::ZOOKEEPER.round_trips);
+    // New keys, known ones, and those that only another sidecar has used.
+    for (sidecar, more) in [(&sidecar, 0), (&sidecar, 0), (&other, 1)] {
+        let counted = round_trips(async |number| cycle(sidecar, number).await).await;
+        assert_eq!(counted, Profile::ZOOKEEPER.round_trips + more);
+    }
 }

@@ -7,14 +7,14 @@ use pawl_sidecar::backend::zookeeper::ZookeeperConfig;
 use tokio::time::{Instant, sleep};
 
 use crate::test_all::zookeeper::{
-    bench::{PATIENCE, SESSION, Sidecar, TICK, attempt, scope},
+    bench::{PATIENCE, Sidecar, TICK, TTL, attempt, scope},
     fixture::config,
 };
 
 fn with_tls(port: u16, tls: Arc<rustls::ClientConfig>) -> ZookeeperConfig {
     ZookeeperConfig {
         tls: Some(Arc::new(move || Ok(Arc::clone(&tls)))),
-        ..config(&[port], &scope(), SESSION)
+        ..config(&[port], &scope())
     }
 }
 
@@ -28,7 +28,7 @@ async fn both_sides_prove_who_they_are() {
     let sidecar = Sidecar::with(with_tls(port, Arc::clone(&trusted)));
     sidecar.take_in_the_end(&attempt()).await;
     let strange = Authority::new("Strange");
-    let plain = config(&[port], &scope(), SESSION);
+    let plain = config(&[port], &scope());
     for (config, says) in [
         (with_tls(port, authority.client(None)), "client certificate"),
         (with_tls(port, strange.client(Some(&client))), "not trusted"),

@@ -13,22 +13,23 @@ use std::{
 
 use parking_lot::Mutex;
 use pawl_kit::clock::Clock;
-use pawl_lock::{BackendError, Instant as Boot, Key, backend::Profile, record::Version};
+use pawl_lock::{Instant as Boot, Key, record::Version};
 use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
-use serde_json::Value;
 use tokio::{
-    sync::{broadcast, oneshot},
+    sync::broadcast,
     task::JoinSet,
     time::{Instant, sleep},
 };
 
-use crate::backend::recorded::{
-    cache::Cache,
-    store::{Name, Put, Store, Stored, Written},
-};
+use crate::backend::recorded::store::{Name, Stored, Written};
+pub(super) use wire::Wire;
+
+mod wire;
 
 /// The longest time that a message is under way, in milliseconds.
 const LATEST: u64 = 2_500;
+/// The end of a lock record that a newer version of the sidecar has written.
+const NEWER: &[u8] = br#","newer":true}"#;
 
 /// How the store numbers versions.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -53,15 +54,30 @@ pub(super) enum Flaw {
     ForgetsFloor,
     /// A claim counts as unchanged since before it was seen.
     CountsFromBefore,
+    /// The versions of a record that is made anew start again.
+    VersionsRepeat,
+    /// A record is deleted although it was written since the sweep read it.
+    DeletesAnyVersion,
+    /// A pulse is stopped before its ttl has passed.
+    StopsEarly,
+    /// A pulse is stopped although it has beaten since it was read.
+    StopsAnyVersion,
+    /// A record is written without the fields of a newer version.
+    DropsFields,
 }
 
 impl Flaw {
     /// Each flaw, and a world in which it shows.
-    pub(super) const ALL: [(Self, u64); 4] = [
+    pub(super) const ALL: [(Self, u64); 9] = [
         (Self::TrustsWallClocks, 6),
         (Self::WritesAnyVersion, 1),
         (Self::ForgetsFloor, 7),
         (Self::CountsFromBefore, 19),
+        (Self::VersionsRepeat, 1),
+        (Self::DeletesAnyVersion, 1),
+        (Self::StopsEarly, 1),
+        (Self::StopsAnyVersion, 1),
+        (Self::DropsFields, 1),
     ];
 }
 
@@ -98,6 +114,9 @@ pub(super) struct World {
     pub(super) is_faulty: AtomicBool,
     /// Whether every second message is slow.
     is_slow: bool,
+    pub(super) pace: Mutex<Duration>,
+    /// Whether a write lost the field of a newer version.
+    pub(super) has_lost_field: AtomicBool,
     state: Mutex<State>,
     changes: broadcast::Sender<Name>,
     /// Messages under way: they arrive also when their sender has given up.
@@ -107,6 +126,8 @@ pub(super) struct World {
 #[derive(Default)]
 struct State {
     writes: u64,
+    /// The bytes of all writes, also of refused ones.
+    bytes: usize,
     deletions: u64,
     floor: u64,
     /// The value and the version of each record.
@@ -128,12 +149,6 @@ pub(super) struct Process {
     cut_until: Mutex<Instant>,
 }
 
-/// The connection of a process to the store.
-pub(super) struct Wire {
-    pub(super) world: Arc<World>,
-    pub(super) process: Arc<Process>,
-}
-
 impl World {
     pub(super) fn new(versions: Versions, flaw: Flaw, is_slow: bool) -> Arc<Self> {
         Arc::new(Self {
@@ -142,6 +157,8 @@ impl World {
             flaw,
             is_faulty: AtomicBool::new(false),
             is_slow,
+            pace: Mutex::default(),
+            has_lost_field: AtomicBool::new(false),
             state: Mutex::default(),
             changes: broadcast::channel(100_000).0,
             messages: Mutex::default(),
@@ -152,7 +169,9 @@ impl World {
         let state = self.state.lock();
         let (value, version) = state.records.get(name)?.clone();
         let version = match self.versions {
-            Versions::Own => format!("{}/{version}", state.deletions),
+            Versions::Own if self.flaw != Flaw::VersionsRepeat => {
+                format!("{}/{version}", state.deletions)
+            }
             _ => version.to_string(),
         };
         Some(Stored {
@@ -160,6 +179,24 @@ impl World {
             version: Version(version.into()),
             age: Duration::ZERO,
         })
+    }
+
+    /// The writes that took effect, and the bytes that the store has received.
+    pub(super) fn load(&self) -> (u64, usize) {
+        let state = self.state.lock();
+        (state.writes, state.bytes)
+    }
+
+    /// Makes a backup, and restores it after a while. As on the real servers, no version gets another content.
+    pub(super) async fn restore(&self, after: Duration) {
+        let backup = {
+            let state = self.state.lock();
+            (state.records.clone(), state.floor)
+        };
+        sleep(after).await;
+        let mut state = self.state.lock();
+        (state.records, state.floor) = backup;
+        state.deletions += 1;
     }
 
     /// The record of a key, for messages.
@@ -179,15 +216,29 @@ impl World {
         floor: u64,
     ) -> Written {
         let current = self.get(name);
-        let is_any = self.flaw == Flaw::WritesAnyVersion && matches!(name, Name::Lock(_));
+        let is_any = match self.flaw {
+            Flaw::WritesAnyVersion => matches!(name, Name::Lock(_)),
+            Flaw::DeletesAnyVersion => value.is_none(),
+            Flaw::StopsAnyVersion => value.as_ref().is_some_and(|value| {
+                String::from_utf8_lossy(value).contains(r#""isStopped":true"#)
+            }),
+            _ => false,
+        };
         let is_same = current.as_ref().map(|stored| &stored.version) == version;
         let mut state = self.state.lock();
+        state.bytes += value.as_ref().map_or(0, Vec::len);
         if !(is_same || is_any) || state.floor != floor {
             return if chance(50) {
                 Written::Found(current)
             } else {
                 Written::Changed
             };
+        }
+        if let (Some(old), Some(new), Flaw::None | Flaw::DropsFields) =
+            (&current, &value, self.flaw)
+        {
+            let is_lost = old.value.ends_with(NEWER) && !new.ends_with(NEWER);
+            self.has_lost_field.fetch_or(is_lost, Ordering::Relaxed);
         }
         state.writes += 1;
         state.deletions += u64::from(value.is_none());
@@ -301,135 +352,5 @@ impl Process {
             }
             tokio::time::sleep_until(until).await;
         }
-    }
-}
-
-impl Wire {
-    async fn send(
-        &self,
-        name: &Name,
-        value: Option<Vec<u8>>,
-        version: Option<&Version>,
-        floor: u64,
-    ) -> Written {
-        self.process.thaw().await;
-        let world = &self.world;
-        let (answer, answered) = oneshot::channel();
-        let mut answer = Some(answer);
-        let copies = if world.is_faulty() && chance(5) { 2 } else { 1 };
-        for copy in 0..copies {
-            if (world.is_faulty() && chance(2)) || self.process.is_cut() {
-                continue;
-            }
-            let (world, name) = (Arc::clone(world), name.clone());
-            let (value, version) = (value.clone(), version.cloned());
-            let after = if copy == 0 {
-                world.delay()
-            } else {
-                millis(between(0, LATEST))
-            };
-            let answer = answer.take();
-            let mut messages = self.world.messages.lock();
-            while messages.try_join_next().is_some() {}
-            messages.spawn(async move {
-                sleep(after).await;
-                let written = world.apply(&name, value, version.as_ref(), floor);
-                sleep(world.delay()).await;
-                if let Some(answer) = answer.filter(|_| !(world.is_faulty() && chance(3))) {
-                    let _ = answer.send(written);
-                }
-            });
-        }
-        drop(answer);
-        let Ok(written) = answered.await else {
-            return std::future::pending().await;
-        };
-        self.process.thaw().await;
-        written
-    }
-}
-
-impl Store for Wire {
-    const PROFILE: Profile = Profile::ETCD;
-    const PACE: Duration = Duration::ZERO;
-    const IS_LOCAL: bool = false;
-
-    async fn read(&self, name: &Name) -> Result<Option<Stored>, BackendError> {
-        self.process.thaw().await;
-        let world = &self.world;
-        sleep(world.delay()).await;
-        let mut stored = world.get(name);
-        sleep(world.delay()).await;
-        if (world.is_faulty() && chance(3)) || self.process.is_cut() {
-            std::future::pending::<()>().await;
-        }
-        self.process.thaw().await;
-        if let Some(stored) = &mut stored {
-            let json: Value = serde_json::from_slice(&stored.value).unwrap();
-            match world.flaw {
-                Flaw::CountsFromBefore => stored.age = millis(400),
-                Flaw::TrustsWallClocks => {
-                    let written = json["writtenMs"].as_i64().unwrap_or_default();
-                    let age = u64::try_from(self.wall() - written).unwrap_or_default();
-                    stored.age = millis(age);
-                }
-                _ => {}
-            }
-        }
-        Ok(stored)
-    }
-
-    async fn write(&self, put: Put<'_>) -> Result<Written, BackendError> {
-        Ok(self
-            .send(put.name, Some(put.value), put.version, put.floor)
-            .await)
-    }
-
-    async fn floor(&self) -> Result<u64, BackendError> {
-        Ok(self.world.state.lock().floor)
-    }
-
-    fn wall(&self) -> i64 {
-        let passed = i64::try_from(self.process.start.elapsed().as_millis()).unwrap();
-        1_700_000_000_000 + passed + *self.process.skew.lock()
-    }
-
-    async fn watch(&self, cache: &Cache) {
-        let mut changes = self.world.changes.subscribe();
-        while let Ok(name) = changes.recv().await {
-            let lost = if self.world.is_slow { 70 } else { 10 };
-            if self.process.is_cut() || (self.world.is_faulty() && chance(lost)) {
-                continue;
-            }
-            sleep(Duration::from_micros(between(200, 2_000))).await;
-            self.process.thaw().await;
-            cache.changed(&name, self.world.get(&name), self.wall());
-        }
-    }
-
-    fn unused_after(&self) -> Duration {
-        millis(600)
-    }
-
-    async fn list(&self, after: Option<&Name>) -> Result<Vec<(Name, Stored)>, BackendError> {
-        let names: Vec<Name> = self.world.state.lock().records.keys().cloned().collect();
-        let names = names.into_iter().filter(|name| Some(name) > after);
-        let page = names.filter_map(|name| {
-            let stored = self.world.get(&name)?;
-            Some((name, stored))
-        });
-        Ok(page.take(10).collect())
-    }
-
-    async fn delete(&self, records: Vec<(Name, Version)>, floor: u64) -> Result<(), BackendError> {
-        if self.world.flaw != Flaw::ForgetsFloor {
-            let mut state = self.world.state.lock();
-            state.floor = state.floor.max(floor);
-        }
-        let floor = self.world.state.lock().floor;
-        for (name, version) in records {
-            self.send(&name, None, Some(&version), floor).await;
-        }
-        Ok(())
     }
 }

@@ -4,14 +4,14 @@ fn create(path: &str) -> Op {
     Op::Create {
         path: path.to_owned(),
         data: b"{}".to_vec(),
-        kind: Kind::EphemeralSequential,
+        is_common: false,
     }
 }
 
 #[test]
 fn a_request_has_its_length_and_its_fields() {
     let mut out = Vec::new();
-    request(&mut out, 7, &Op::get("/a"), Access::Open);
+    request(&mut out, 7, &Op::GetData("/a".to_owned()), Access::Open);
     let expected = [
         &[0, 0, 0, 15][..],
         &[0, 0, 0, 7],
@@ -35,14 +35,8 @@ fn new_nodes_belong_to_the_user_that_is_logged_in() {
     }
 }
 
-fn stat(mtime: i64, version: i32) -> Vec<u8> {
-    let mut out = vec![0; 24];
-    long(&mut out, mtime);
-    int(&mut out, version);
-    out.extend([0; 20]);
-    int(&mut out, 3);
-    long(&mut out, 9);
-    out
+fn stat(version: i32) -> Vec<u8> {
+    [&[1; 32][..], &version.to_be_bytes(), &[1; 32]].concat()
 }
 
 /// The bytes of a multi's answer that is well.
@@ -54,7 +48,7 @@ fn answer() -> (Op, Vec<u8>) {
     };
     let mut out = Vec::new();
     multi_header(&mut out, 5, false);
-    out.extend(stat(1_700, 5));
+    out.extend(stat(5));
     multi_header(&mut out, 1, false);
     text(&mut out, "/a/b1");
     multi_header(&mut out, -1, true);
@@ -64,15 +58,10 @@ fn answer() -> (Op, Vec<u8>) {
 #[test]
 fn an_answer_is_read() {
     let (op, bytes) = answer();
-    let written = Reply::Written(Stat {
-        mtime: 1_700,
-        version: 5,
-        children: 3,
-    });
-    assert_eq!(
-        op.read(&mut bytes.as_slice()),
-        Ok(Ok(Reply::Multi(vec![written, Reply::Done])))
-    );
+    assert_eq!(op.read(&mut bytes.as_slice()), Ok(Ok(Reply::Done)));
+    let bytes = [vec![0, 0, 0, 1, b'x'], stat(5)].concat();
+    let read = Op::GetData("/a".to_owned()).read(&mut bytes.as_slice());
+    assert_eq!(read, Ok(Ok(Reply::Data(b"x".to_vec(), 5))));
 }
 
 #[test]

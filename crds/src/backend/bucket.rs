@@ -1,0 +1,72 @@
+//! A bucket of S3, Google Cloud Storage or Azure Blob Storage.
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use crate::address::{self, MAX_ADDRESS, Port, User};
+use crate::rule::{At, Rule, Ruled};
+use crate::{SecretRef, Tls};
+
+/// A bucket whose server has conditional writes.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+#[schemars(extend("x-kubernetes-validations" = Bucket::cel_rules()))]
+pub struct Bucket {
+    /// The bucket and an optional folder in it: `s3://bucket/prefix`, `gs://bucket/prefix` or `az://container/prefix`. Up to 512
+    /// characters.
+    #[schemars(length(min = 1, max = MAX_ADDRESS))]
+    pub url: String,
+    /// The server, such as `https://minio:9000`. Absent: the cloud's own. Up to 512 characters.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(length(min = 1, max = MAX_ADDRESS))]
+    pub endpoint: Option<String>,
+    /// The region of an S3 bucket. Absent: that of the pod's identity, or us-east-1. 1 to 63 characters.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(length(min = 1, max = 63), regex(pattern = "^[A-Za-z0-9_-]+$"))]
+    pub region: Option<String>,
+    /// Secret with the keys username and password: access key id and secret key (S3), service account and its JSON key (Google),
+    /// storage account and its key (Azure). Absent: the pod's own identity. Re-read when it changes.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub credentials_secret_ref: Option<SecretRef>,
+    /// TLS to the server. Absent: https:// verifies against the public web authorities.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub tls: Option<Tls>,
+}
+
+impl Ruled for Bucket {
+    fn rules() -> Vec<Rule<Self>> {
+        let mut rules = address::rules(
+            At::Optional("endpoint"),
+            &address::url(
+                "https?",
+                User::Refused,
+                Port::Optional,
+                "(/[A-Za-z0-9_-]+)*",
+            ),
+            "must be http://host:port or https://host:port",
+            |bucket: &Self| bucket.endpoint.as_deref().into_iter().collect(),
+        );
+        rules.extend([
+            Rule::matching(
+                At::One("url"),
+                "^(s3|gs|az)://[a-z0-9][a-z0-9._-]+(/[A-Za-z0-9_-][A-Za-z0-9._-]*)*/?$",
+                "must be s3://bucket/prefix, gs://bucket/prefix or az://container/prefix",
+                |bucket: &Self| vec![bucket.url.as_str()],
+            ),
+            Rule::new(
+                "tls",
+                "!has(self.tls) || !has(self.endpoint) || self.endpoint.startsWith('https://')",
+                "needs an https:// endpoint",
+                |bucket: &Self| {
+                    bucket.tls.is_none()
+                        || bucket
+                            .endpoint
+                            .iter()
+                            .all(|url| url.starts_with("https://"))
+                },
+            )
+            .forbidden(),
+        ]);
+        rules
+    }
+}

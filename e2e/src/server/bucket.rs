@@ -1,0 +1,213 @@
+//! Servers of the S3 protocol, each with one bucket.
+
+use std::{ffi::OsString, process::Command, sync::Arc, time::Duration};
+
+use parking_lot::Mutex;
+use pawl_kit::{clock::Clock, secrets::Secret};
+use pawl_sidecar::backend::{Login, Scope, bucket::BucketConfig};
+use rustix::process::Signal;
+use tempfile::TempDir;
+
+use super::{
+    Process, Program,
+    certs::{Authority, Identity},
+    free_port,
+    replication::until,
+};
+
+/// The bucket, and a folder in it.
+pub const URL: &str = "s3://locks/pawl";
+/// The region of the servers.
+pub const REGION: &str = "eu-west-1";
+/// The variables with the credentials of a user who may do everything.
+pub const IDENTITY: [(&str, &str); 2] = [
+    ("AWS_ACCESS_KEY_ID", "pawl"),
+    ("AWS_SECRET_ACCESS_KEY", "secret-of-the-test"),
+];
+
+/// A running server. Dropping it ends the process.
+pub struct BucketServer {
+    process: Mutex<Option<Process>>,
+    name: &'static str,
+    arguments: Vec<String>,
+    scheme: &'static str,
+    port: u16,
+    folder: TempDir,
+}
+
+impl BucketServer {
+    /// Starts MinIO, with TLS if it gets a certificate. It checks the conditions of writes on objects that exist.
+    pub fn minio(identity: Option<&Identity>) -> Self {
+        let (folder, port) = (folder(), free_port());
+        if let Some(identity) = identity {
+            identity.write(folder.path(), "public");
+            identity.write(folder.path(), "private");
+        }
+        let path = folder.path().display();
+        let arguments = format!("server {path}/data --certs-dir {path} --address 127.0.0.1:{port}");
+        let scheme = identity.map_or("http", |_| "https");
+        Self::start("minio", &arguments, scheme, port, folder)
+    }
+
+    /// Starts SeaweedFS, which also checks the conditions of deletions, and of writes on deleted objects.
+    pub fn seaweed() -> Self {
+        let (folder, port) = (folder(), free_port());
+        let ports = [
+            "master.port",
+            "master.port.grpc",
+            "volume.port",
+            "volume.port.grpc",
+            "filer.port",
+            "filer.port.grpc",
+            "s3.port.grpc",
+        ];
+        let ports = ports
+            .map(|name| format!("-{name}={}", free_port()))
+            .join(" ");
+        let arguments = format!(
+            "server -dir={} -ip=127.0.0.1 -ip.bind=127.0.0.1 -master.peers=none -master.volumeSizeLimitMB=16 -volume.max=100 \
+             -master.telemetry=false -s3 -s3.port={port} -s3.port.iceberg=0 {ports}",
+            folder.path().display()
+        );
+        Self::start("weed", &arguments, "http", port, folder)
+    }
+
+    fn start(
+        name: &'static str,
+        arguments: &str,
+        scheme: &'static str,
+        port: u16,
+        folder: TempDir,
+    ) -> Self {
+        let arguments = arguments.split(' ').map(str::to_owned).collect();
+        let server = Self {
+            process: Mutex::default(),
+            name,
+            arguments,
+            scheme,
+            port,
+            folder,
+        };
+        server.crash_and_restart();
+        server
+    }
+
+    /// Kills it, starts it with its data, and waits until the bucket can be written.
+    pub fn crash_and_restart(&self) {
+        let mut process = self.process.lock();
+        process.take();
+        let settings = [
+            ("MINIO_ROOT_USER", IDENTITY[0].1),
+            ("MINIO_ROOT_PASSWORD", IDENTITY[1].1),
+            ("MINIO_SITE_REGION", REGION),
+            ("MINIO_BROWSER", "off"),
+            ("MINIO_UPDATE", "off"),
+        ];
+        let environment = settings.into_iter().chain(IDENTITY);
+        let environment: Vec<_> = environment
+            .map(|(name, value)| (name, OsString::from(value)))
+            .collect();
+        let program = Program {
+            name: self.name,
+            install: "make needs-all",
+        };
+        let log = self.folder.path().join("log");
+        *process = Some(Process::start(
+            program,
+            &self.arguments,
+            &environment,
+            None,
+            &log,
+        ));
+        until("the bucket can be written", || {
+            self.request("PUT", "", "");
+            self.request("PUT", "/ready", "yes").is_some()
+        });
+    }
+
+    /// Sends a request for the bucket or an object in it. Returns the body of a success.
+    pub fn request(&self, method: &str, path: &str, body: &str) -> Option<String> {
+        let file = self.folder.path().join("body");
+        std::fs::write(&file, body).expect("the folder can be written");
+        let output = Command::new("curl")
+            .args([
+                "--silent",
+                "--fail",
+                "--insecure",
+                "--max-time",
+                "10",
+                "--request",
+                method,
+            ])
+            .args(["--aws-sigv4", &format!("aws:amz:{REGION}:s3")])
+            .args(["--user", &format!("{}:{}", IDENTITY[0].1, IDENTITY[1].1)])
+            .args([
+                "--header",
+                "x-amz-content-sha256: UNSIGNED-PAYLOAD",
+                "--header",
+                "Content-Type: text/plain",
+            ])
+            .args(["--data-binary", &format!("@{}", file.display())])
+            .arg(format!(
+                "{}://127.0.0.1:{}/locks{path}",
+                self.scheme, self.port
+            ))
+            .output()
+            .expect("curl is installed");
+        output
+            .status
+            .success()
+            .then(|| String::from_utf8_lossy(&output.stdout).into_owned())
+    }
+
+    /// The names of the objects that contain this text.
+    pub fn objects(&self, part: &str) -> Vec<String> {
+        let list = self
+            .request("GET", "", "")
+            .expect("the bucket can be listed");
+        let names = list
+            .split("<Key>")
+            .skip(1)
+            .filter_map(|rest| rest.split('<').next());
+        names
+            .filter(|name| name.contains(part))
+            .map(str::to_owned)
+            .collect()
+    }
+
+    /// Its port on 127.0.0.1.
+    pub const fn port(&self) -> u16 {
+        self.port
+    }
+
+    /// Sends a signal to its process.
+    pub fn signal(&self, signal: Signal) {
+        if let Some(process) = &*self.process.lock() {
+            process.signal(signal);
+        }
+    }
+}
+
+/// The configuration of a sidecar that reaches a server at this port.
+pub fn config(port: u16, scope: &Scope) -> BucketConfig {
+    let login = Login {
+        username: IDENTITY[0].1.to_owned(),
+        password: Secret::new(IDENTITY[1].1.to_owned()),
+    };
+    let tls = Authority::new("Nobody").client(None);
+    BucketConfig {
+        url: URL.to_owned(),
+        endpoint: Some(format!("http://127.0.0.1:{port}")),
+        region: Some(REGION.to_owned()),
+        login: Arc::new(move || Ok(Some(login.clone()))),
+        tls: Arc::new(move || Ok(Arc::clone(&tls))),
+        files: Arc::new(|| None),
+        scope: scope.clone(),
+        unused_after: Duration::from_hours(1),
+        clock: Clock::system(),
+    }
+}
+
+fn folder() -> TempDir {
+    TempDir::with_prefix("pawl-bucket-").expect("the folder can be created")
+}

@@ -1,0 +1,178 @@
+//! Sends the requests of `object_store` on the sidecar's own connections, and names the remedy for each refusal.
+
+use std::{fmt, sync::Arc, time::Duration};
+
+use bytes::Bytes;
+use http::{Method, Response};
+use hyper_rustls::HttpsConnector;
+use hyper_util::client::legacy::{Client, connect::HttpConnector as Tcp};
+use object_store::{
+    ClientOptions, UpdateVersion,
+    client::{
+        HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpRequestBody,
+        HttpResponse, HttpService,
+    },
+};
+use pawl_crds::conditions::reasons;
+use pawl_kit::tls::tls_explanation;
+use pawl_lock::{
+    BackendError,
+    backend::{Category, Outcome},
+};
+
+use crate::backend::{
+    Source,
+    pool::{self, Pool},
+};
+
+/// How long an idle connection is kept. S3 closes one after some seconds, and a write that meets this has an unknown outcome.
+const IDLE: Duration = Duration::from_secs(4);
+
+tokio::task_local! {
+    /// The version that a deletion compares. `object_store` has no argument for it.
+    pub(super) static DELETE_IF: Option<UpdateVersion>;
+}
+
+#[derive(Clone)]
+pub(super) struct Transport {
+    pool: Arc<Pool<Client<HttpsConnector<Tcp>, HttpRequestBody>>>,
+    tls: Source<Arc<rustls::ClientConfig>>,
+    is_google: bool,
+    bucket: String,
+}
+
+impl Transport {
+    pub(super) fn new(tls: Source<Arc<rustls::ClientConfig>>, scheme: &str, bucket: &str) -> Self {
+        Self {
+            pool: Arc::new(Pool::new()),
+            tls,
+            is_google: scheme == "gs",
+            bucket: bucket.to_owned(),
+        }
+    }
+
+    async fn send(&self, mut request: HttpRequest) -> Result<Response<Bytes>, BackendError> {
+        if request.method() == Method::DELETE
+            && let Ok(Some(known)) = DELETE_IF.try_with(Clone::clone)
+        {
+            let (name, value) = if self.is_google {
+                ("x-goog-if-generation-match", known.version)
+            } else {
+                ("if-match", known.e_tag)
+            };
+            let value = value.and_then(|value| value.parse().ok());
+            let missing = || BackendError::refused(Category::Config, "an object has no version");
+            request
+                .headers_mut()
+                .insert(name, value.ok_or_else(missing)?);
+        }
+        let (uri, bucket) = (request.uri(), &self.bucket);
+        let host = uri.authority().map_or("", |host| host.as_str());
+        let server = if host.starts_with(bucket) || uri.path().replace("%2D", "-").contains(bucket)
+        {
+            format!("the bucket {bucket} at {host}")
+        } else {
+            format!("{host}, which is asked for the pod's identity (or set credentialsSecretRef),")
+        };
+        let make = async { Ok(pool::builder(IDLE).build((pool::tcp(), (self.tls)()?).into())) };
+        let answer = self
+            .pool
+            .get(make)
+            .await?
+            .exchange(|client| client.request(request))
+            .await;
+        let answer = answer.map_err(|error| pool::unanswered(&server, &*error, tls_explanation))?;
+        refusal(&server, &answer).map_or(Ok(answer), Err)
+    }
+}
+
+/// The error for an answer that is neither a success nor a condition that does not hold.
+fn refusal(server: &str, answer: &Response<Bytes>) -> Option<BackendError> {
+    let (status, body) = (
+        answer.status().as_u16(),
+        String::from_utf8_lossy(answer.body()),
+    );
+    // The rest of the body may repeat credentials.
+    let code = body
+        .split_once("<Code>")
+        .and_then(|(_, rest)| rest.split('<').next());
+    let code = code.filter(|code| code.len() < 64).unwrap_or_default();
+    let message = |what: &str| {
+        format!(
+            "{server} {what} ({})",
+            format!("{status} {code}").trim_end()
+        )
+    };
+    let (reason, what) = match (status, code) {
+        (200..300 | 304 | 412, _)
+        | (404, "NoSuchKey" | "BlobNotFound")
+        | (409, "ConditionalRequestConflict" | "OperationAborted" | "BlobAlreadyExists") => {
+            return None;
+        }
+        (507, _) => {
+            return Some(BackendError::refused(
+                Category::Full,
+                message("is out of space"),
+            ));
+        }
+        (408 | 429 | 499 | 500 | 502.., _) | (_, "RequestTimeout" | "IncompleteBody") => {
+            return Some(BackendError::new(
+                Category::Unavailable,
+                Outcome::Unknown,
+                message("cannot serve now"),
+            ));
+        }
+        (_, "NoSuchBucket" | "ContainerNotFound") => (
+            reasons::SCHEMA_MISSING,
+            "does not exist: create it, or correct url",
+        ),
+        (
+            _,
+            "PermanentRedirect"
+            | "AuthorizationHeaderMalformed"
+            | "IllegalLocationConstraintException",
+        ) => (reasons::UNREACHABLE, "is in another region: correct region"),
+        (_, "ExpiredToken" | "TokenRefreshRequired") => (
+            reasons::AUTH_FAILED,
+            "refuses expired credentials: renew them",
+        ),
+        (_, "RequestTimeTooSkewed") => (
+            reasons::AUTH_FAILED,
+            "refuses the time of the request: set the node's clock",
+        ),
+        (403, "AccessDenied" | "AuthorizationPermissionMismatch") => (
+            reasons::AUTH_FAILED,
+            "denies access: allow to list the bucket, and to get, put and delete objects",
+        ),
+        (401 | 403, _) => (
+            reasons::AUTH_FAILED,
+            "refuses the credentials: correct or renew them",
+        ),
+        _ => (
+            reasons::VERSION_UNSUPPORTED,
+            "does not answer as a bucket with conditional writes does: check endpoint",
+        ),
+    };
+    Some(BackendError::refused(Category::Config, message(what)).with_reason(reason))
+}
+
+#[async_trait::async_trait]
+impl HttpService for Transport {
+    async fn call(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
+        let answer = self.send(request).await;
+        let answer = answer.map_err(|error| HttpError::new(HttpErrorKind::Unknown, error))?;
+        Ok(answer.map(Into::into))
+    }
+}
+
+impl HttpConnector for Transport {
+    fn connect(&self, _: &ClientOptions) -> object_store::Result<HttpClient> {
+        Ok(HttpClient::new(self.clone()))
+    }
+}
+
+impl fmt::Debug for Transport {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Transport")
+    }
+}

@@ -1,0 +1,153 @@
+//! Changes of the known records, and the events that follow from them.
+
+use pawl_lock::{
+    BackendToken, HoldId, Instant, Key,
+    backend::{AcquireRequest, BackendEvent, Granted},
+    record::{Draft, Version},
+};
+
+use super::{Lock, Moment, NEVER, Name, OwnClaim, Part, Snapshot, State};
+
+/// How many records are remembered that this process has no part in.
+const MAX_IDLE: usize = 2_000;
+
+impl State {
+    pub(super) fn version(&self, name: &Name) -> Option<Version> {
+        let Name::Lock(key) = name else {
+            return None;
+        };
+        let known = self.locks.get(key)?.latest.as_ref()?;
+        Some(known.version.clone())
+    }
+
+    /// Makes room for the record of a key: forgets the older half of those that this process has no part in, if there are too many.
+    pub(super) fn make_room(&mut self, key: &Key) {
+        if self.locks.len() < MAX_IDLE || self.locks.contains_key(key) {
+            return;
+        }
+        let idle = self.locks.values().filter(|lock| lock.own.is_empty());
+        let mut shown: Vec<Instant> = idle.map(|lock| lock.shown).collect();
+        if shown.len() < MAX_IDLE {
+            return;
+        }
+        shown.sort_unstable();
+        let middle = shown[MAX_IDLE / 2];
+        self.locks
+            .retain(|_, lock| !lock.own.is_empty() || lock.shown > middle);
+    }
+
+    /// Notes a change, and answers the events that follow from it.
+    pub(super) fn changed(
+        &mut self,
+        key: &Key,
+        known: Option<Snapshot>,
+        moment: Moment,
+    ) -> Vec<BackendEvent> {
+        let Self {
+            locks,
+            pulses,
+            sessions,
+            ..
+        } = self;
+        let Some(lock) = locks.get_mut(key) else {
+            return Vec::new();
+        };
+        let record = known.as_ref().map(|known| known.record.clone());
+        if !lock.saw(known, moment.now, moment.now) {
+            return Vec::new();
+        }
+        let record = record.unwrap_or_default();
+        let revision = record.revision;
+        let draft = Draft::new(record, moment.view(&lock.seen, pulses), 0);
+        let mut events = Vec::new();
+        let mut wanted = None;
+        for own in &mut lock.own {
+            let claim = draft.record.claim(own.id);
+            match &own.part {
+                Part::Place(request) => {
+                    let given = claim.filter(|claim| claim.is_held() && own.revision > 0);
+                    let token = given.and_then(|claim| BackendToken::try_new(claim.token).ok());
+                    if let (Some(claim), Some(token)) = (given, token) {
+                        // From now on it is a hold, for which waiters and a loss are reported.
+                        *sessions += 1;
+                        let granted = Granted {
+                            token,
+                            session: *sessions,
+                            valid_for: Some(claim.lasts()),
+                            wanted: draft.wanted(claim.mode).map(|(_, wanted)| wanted),
+                        };
+                        events.push(BackendEvent::Granted {
+                            key: key.clone(),
+                            hold: own.id,
+                            request: request.place.map_or(0, |place| place.request),
+                            granted,
+                        });
+                        own.part = Part::Hold {
+                            mode: claim.mode,
+                            session: *sessions,
+                        };
+                    } else if draft.is_turn(request) {
+                        events.push(BackendEvent::Turn { key: key.clone() });
+                    }
+                }
+                Part::Hold { session, .. } if claim.is_none() => {
+                    // A deleted record has no revision.
+                    if own.revision < revision || revision == 0 {
+                        events.push(BackendEvent::SessionLost { session: *session });
+                    }
+                }
+                Part::Hold { mode, .. } => wanted = draft.wanted(*mode),
+                Part::Released => {}
+            }
+        }
+        let waiter = wanted.map(|(waiter, _)| waiter);
+        if let Some((_, wanted)) = wanted.filter(|_| lock.notified != waiter) {
+            let key = key.clone();
+            events.push(BackendEvent::Wanted { key, wanted });
+        }
+        lock.notified = waiter;
+        events
+    }
+}
+
+impl Lock {
+    /// Notes the record as it was at `at`. Answers false if a newer one was seen.
+    pub(super) fn saw(&mut self, known: Option<Snapshot>, at: Instant, now: Instant) -> bool {
+        let latest = self.latest.as_ref().map(|latest| latest.record.revision);
+        if known
+            .as_ref()
+            .is_some_and(|known| latest > Some(known.record.revision))
+        {
+            return false;
+        }
+        let claims = known.iter().flat_map(|known| known.record.parts());
+        self.seen.observe(claims, at);
+        (self.latest, self.shown) = (known, now);
+        true
+    }
+
+    pub(super) fn own(&mut self, id: HoldId) -> Option<&mut OwnClaim> {
+        self.own.iter_mut().find(|own| own.id == id)
+    }
+
+    pub(super) fn take(&mut self, id: HoldId) -> Option<OwnClaim> {
+        let index = self.own.iter().position(|own| own.id == id)?;
+        Some(self.own.swap_remove(index))
+    }
+}
+
+impl OwnClaim {
+    pub(super) fn place(request: &AcquireRequest, revision: u64) -> Self {
+        Self {
+            id: request.hold,
+            part: Part::Place(Box::new(request.clone())),
+            revision,
+            until: NEVER,
+            ttl: request.ttl.as_duration(),
+        }
+    }
+
+    pub(super) const fn is_place(&self) -> bool {
+        matches!(self.part, Part::Place(_))
+    }
+}

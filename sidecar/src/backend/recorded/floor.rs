@@ -1,0 +1,82 @@
+//! The floor of tokens on a server that cannot compare two records in one write.
+//!
+//! Each process uses the floor for a limited time after it began to read it. The sweep raises the floor, waits for twice that time, and
+//! only then deletes records. So a process that finds no record knows a floor above the last token of the deleted one.
+
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use pawl_kit::clock::Clock;
+use pawl_lock::{
+    BackendError, Instant,
+    record::{Floor, Form as _, Version},
+};
+
+use super::{
+    store::{Name, Put, Store, Written},
+    unreadable,
+};
+
+/// The floor as this process last read it.
+pub(crate) struct KnownFloor {
+    clock: Clock,
+    /// The token, and until when it may be used.
+    known: Mutex<(u64, Instant)>,
+}
+
+impl KnownFloor {
+    pub(crate) fn new(clock: Clock) -> Self {
+        Self {
+            clock,
+            known: Mutex::default(),
+        }
+    }
+
+    /// See [`Store::floor`].
+    pub(crate) async fn get(&self, store: &impl Store) -> Result<u64, BackendError> {
+        let (token, until) = *self.known.lock();
+        if self.clock.now() < until {
+            return Ok(token);
+        }
+        Ok(self.read(store).await?.0)
+    }
+
+    /// Reads it. [`Store::check`] does so often enough that no call for a key has to.
+    pub(crate) async fn read(
+        &self,
+        store: &impl Store,
+    ) -> Result<(u64, Option<Version>), BackendError> {
+        let until = self.clock.now().saturating_add(validity(store));
+        let stored = store.read(&Name::Floor).await?;
+        let floor = stored
+            .as_ref()
+            .map(|stored| Floor::parse(&stored.value))
+            .transpose();
+        let floor = floor.map_err(|why| unreadable(store, &Name::Floor, &why))?;
+        let token = floor.map_or(0, |floor| floor.token);
+        *self.known.lock() = (token, until);
+        Ok((token, stored.map(|stored| stored.version)))
+    }
+
+    /// Raises it to `token`, and waits until every process knows that. Answers false if another process wrote it meanwhile.
+    pub(crate) async fn raise(&self, store: &impl Store, token: u64) -> Result<bool, BackendError> {
+        let (known, version) = self.read(store).await?;
+        if known < token {
+            let put = Put::of(
+                &Name::Floor,
+                Floor::at(token).value(),
+                version.as_ref(),
+                known,
+            );
+            if !matches!(store.write(put).await?, Written::Done(_)) {
+                return Ok(false);
+            }
+        }
+        self.clock.sleep(validity(store) * 2).await;
+        Ok(true)
+    }
+}
+
+fn validity(store: &impl Store) -> Duration {
+    store.unused_after() / 10
+}

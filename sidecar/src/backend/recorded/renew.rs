@@ -1,0 +1,113 @@
+//! Renewals: by a write of the key's record at first, and then by the beats of this process's pulse.
+
+use std::{sync::Arc, time::Duration};
+
+use pawl_lock::{
+    BackendError, Instant,
+    backend::{RenewRequest, Renewed},
+    record::{Form as _, pulse::Beat},
+};
+
+use super::{
+    Recorded,
+    store::{Name, Put, Store, Written},
+};
+
+/// The most beats in a ttl. Renewals in between rely on the last one.
+const BEATS: u32 = 10;
+
+impl<S: Store> Recorded<S> {
+    pub(super) async fn renew(&self, request: &RenewRequest) -> Result<Renewed, BackendError> {
+        let (key, hold) = (&request.key, request.hold);
+        let ttl = request.ttl.as_duration();
+        let asked = self.now();
+        if !S::IS_LOCAL {
+            self.store.note_ttl(ttl);
+            // Before any write, because one whose answer is lost may attach the hold to the pulse.
+            self.cache.renews(key, hold, ttl);
+            self.read_if_old(request).await?;
+            if let Some(ttl) = self.cache.pulse_of(request)
+                && let Some(sent) = self.beat(ttl).await?
+                // The pulse may have ended meanwhile, and the beat belong to the next one.
+&& self.cache.pulse_of(request).is_some()
+            {
+                return Ok(Renewed::Extended {
+                    wanted: self.cache.wanted(key, request.mode, self.moment(0)),
+                    token: None,
+                    valid_for: Some(ttl.saturating_sub(asked.saturating_since(sent))),
+                });
+            }
+            // The record refers to a pulse that beats. If this one ended, the next call begins another.
+            if self.beat(ttl).await?.is_none() {
+                self.beat(ttl).await?;
+            }
+        }
+        let (renewed, revision) = self.change(key, |draft| draft.renew(request)).await?;
+        match renewed {
+            Renewed::NotOwner => self.cache.leaves(key, hold),
+            Renewed::Extended { .. } => self.cache.renewed(key, hold, revision),
+        }
+        Ok(renewed)
+    }
+
+    /// Reads the record if the server has not shown it for three fifths of the ttl. Somebody may have deleted it, and the watch may
+    /// have missed that.
+    async fn read_if_old(&self, request: &RenewRequest) -> Result<(), BackendError> {
+        let since = self.now().saturating_sub(request.ttl.as_duration() / 5 * 3);
+        if !self.cache.was_shown(&request.key, since) {
+            let _turn = self.calls.acquire().await;
+            self.read(&request.key, &Name::Lock(request.key.clone()))
+                .await?;
+        }
+        Ok(())
+    }
+
+    /// Extends all holds that refer to the pulse of this process for `ttl`. Answers when the beat was sent; `None` if the pulse was
+    /// silent for too long or was stopped, and the holds must be written one by one.
+    async fn beat(&self, ttl: Duration) -> Result<Option<Instant>, BackendError> {
+        let recently = self.now().saturating_sub(ttl / BEATS);
+        let gate = Arc::clone(self.beating.lock().entry(ttl).or_default());
+        let _turn = gate.lock().await;
+        let last = self.cache.pulses(|pulses| pulses.last_beat(ttl));
+        if last >= Some(recently) {
+            return Ok(last);
+        }
+        let mut is_alive = true;
+        while is_alive {
+            let (now, wall) = (self.now(), self.store.wall());
+            let random = (self.cache.random)();
+            let next = self
+                .cache
+                .pulses(|pulses| pulses.beat(ttl, now, wall, random));
+            let Some(next) = next else {
+                return Ok(None);
+            };
+            let name = Name::Pulse(next.id);
+            let put = Put {
+                name: &name,
+                value: next.beat.value(),
+                version: next.version.as_ref(),
+                floor: self.store.floor().await?,
+                is_grant: true,
+                lock: None,
+            };
+            let current = match self.store.write(put).await? {
+                Written::Done(version) => {
+                    self.cache
+                        .pulses(|pulses| pulses.beaten(&next, version, now));
+                    return Ok(Some(now));
+                }
+                Written::Found(current) => current,
+                Written::Changed => self.store.read(&name).await?,
+            };
+            let found = current.and_then(|stored| {
+                let beat = Beat::parse(&stored.value).ok()?;
+                Some((beat, stored.version))
+            });
+            is_alive = self
+                .cache
+                .pulses(|pulses| pulses.was_refused(&next, found, now));
+        }
+        Ok(None)
+    }
+}
