@@ -148,6 +148,99 @@ spec:
               backend:
                 description: The backend that keeps the locks. Exactly one field is set.
                 properties:
+                  bucket:
+                    description: 'A bucket of S3, Google Cloud Storage or Azure; there is no server to run. Class Safe, for coarse locks: needs lease.ttl of 5s or more, and waiters poll.'
+                    properties:
+                      credentialsSecretRef:
+                        description: 'Secret with the keys username and password: access key id and secret key (S3), service account and its JSON key (Google), storage account and its key (Azure). Absent: the pod''s own identity. Re-read when it changes.'
+                        properties:
+                          name:
+                            description: 'Name of the Secret, in the policy''s own namespace. 1 to 253 characters. Without a cluster the name is not used: the sidecar reads the files in its directory of secrets.'
+                            maxLength: 253
+                            minLength: 1
+                            pattern: ^[a-z0-9]([a-z0-9.-]*[a-z0-9])?$
+                            type: string
+                        required:
+                        - name
+                        type: object
+                      endpoint:
+                        description: 'The server, such as https://minio:9000. Absent: the cloud''s own; az:// needs that of the storage account. Up to 512 characters.'
+                        maxLength: 512
+                        minLength: 1
+                        type: string
+                      region:
+                        description: 'The region of an S3 bucket. Absent: that of the pod''s identity, or us-east-1. 1 to 63 characters.'
+                        maxLength: 63
+                        minLength: 1
+                        pattern: ^[A-Za-z0-9_-]+$
+                        type: string
+                      tls:
+                        description: 'TLS to the server. Absent: https:// verifies against the public web authorities.'
+                        properties:
+                          caSecretRef:
+                            description: 'Secret whose key ca.crt contains the trusted authorities (PEM, one or more certificates). Absent: the public web authorities. Reloaded when it changes.'
+                            properties:
+                              name:
+                                description: 'Name of the Secret, in the policy''s own namespace. 1 to 253 characters. Without a cluster the name is not used: the sidecar reads the files in its directory of secrets.'
+                                maxLength: 253
+                                minLength: 1
+                                pattern: ^[a-z0-9]([a-z0-9.-]*[a-z0-9])?$
+                                type: string
+                            required:
+                            - name
+                            type: object
+                          clientCertSecretRef:
+                            description: 'Secret whose keys tls.crt and tls.key contain the client certificate and its key (PEM). Absent: no client certificate. Reloaded when it changes.'
+                            properties:
+                              name:
+                                description: 'Name of the Secret, in the policy''s own namespace. 1 to 253 characters. Without a cluster the name is not used: the sidecar reads the files in its directory of secrets.'
+                                maxLength: 253
+                                minLength: 1
+                                pattern: ^[a-z0-9]([a-z0-9.-]*[a-z0-9])?$
+                                type: string
+                            required:
+                            - name
+                            type: object
+                          serverName:
+                            description: 'Name that the server''s certificate must be valid for. Absent: the host of the address. 1 to 253 characters.'
+                            maxLength: 253
+                            minLength: 1
+                            pattern: ^[A-Za-z0-9]([A-Za-z0-9-]*[A-Za-z0-9])?([.][A-Za-z0-9]([A-Za-z0-9-]*[A-Za-z0-9])?)*$
+                            type: string
+                        type: object
+                      url:
+                        description: 'The bucket and an optional folder in it: s3://bucket/prefix, gs://bucket/prefix or az://container/prefix. Up to 512 characters.'
+                        maxLength: 512
+                        minLength: 1
+                        type: string
+                    required:
+                    - url
+                    type: object
+                    x-kubernetes-validations:
+                    - fieldPath: .endpoint
+                      message: must be http://host:port or https://host:port
+                      reason: FieldValueInvalid
+                      rule: '!has(self.endpoint) || self.endpoint.matches(''^https?://(((25[0-5]|2[0-4][0-9]|1[0-9][0-9]|[1-9]?[0-9])[.]){3}(25[0-5]|2[0-4][0-9]|1[0-9][0-9]|[1-9]?[0-9])|([A-Za-z0-9_]([A-Za-z0-9_-]*[A-Za-z0-9_])?[.])*[A-Za-z]([A-Za-z0-9_-]*[A-Za-z0-9])?|\\[[0-9A-Fa-f:]{2,39}\\])(:([1-9][0-9]{0,3}|[1-5][0-9]{4}|6[0-4][0-9]{3}|65[0-4][0-9]{2}|655[0-2][0-9]|6553[0-5]))?(/[A-Za-z0-9_-]+)*$'')'
+                    - fieldPath: .endpoint
+                      message: 'must not contain a password: put it into the Secret named by credentialsSecretRef'
+                      reason: FieldValueForbidden
+                      rule: '!has(self.endpoint) || !self.endpoint.matches(''^[a-z]+://[^/@]*:[^/@]*@'')'
+                    - fieldPath: .endpoint
+                      message: must not be a link-local address or a metadata service
+                      reason: FieldValueForbidden
+                      rule: '!has(self.endpoint) || !self.endpoint.matches(''(?i)^([a-z]+://([^/@]*@)?([^/@]*,)?)?(169[.]254[.]|100[.]100[.]100[.]200([,:/]|$)|metadata[.]goog|instance-data[.]ec2[.]internal|\\[fe[89ab][0-9a-f]:|\\[fd00:ec2:|\\[64:ff9b:|\\[[0:]*:ffff:|\\[[0:]*:a9fe:)'')'
+                    - fieldPath: .url
+                      message: must be s3://bucket/prefix, gs://bucket/prefix or az://container/prefix
+                      reason: FieldValueInvalid
+                      rule: self.url.matches('^(s3|gs|az)://[a-z0-9][a-z0-9._-]+(/[A-Za-z0-9_-][A-Za-z0-9._-]*)*/?$')
+                    - fieldPath: .endpoint
+                      message: is needed with az://, such as https://account.blob.core.windows.net
+                      reason: FieldValueInvalid
+                      rule: '!self.url.startsWith(''az://'') || has(self.endpoint)'
+                    - fieldPath: .tls
+                      message: needs an https:// endpoint
+                      reason: FieldValueForbidden
+                      rule: '!has(self.tls) || !has(self.endpoint) || self.endpoint.startsWith(''https://'')'
                   etcd:
                     description: etcd 3.4 or newer. Class Safe. Needs lease.ttl of 1s or more, since each renewal waits for a majority's disks.
                     properties:
@@ -623,7 +716,7 @@ spec:
                       reason: FieldValueInvalid
                       rule: '!has(self.keepTokens) || (duration(self.keepTokens) >= duration(''2h'') && duration(self.keepTokens) <= duration(''720h''))'
                   zookeeper:
-                    description: ZooKeeper 3.5 or newer. Class Safe. Needs lease.ttl of sessionTimeout or more.
+                    description: ZooKeeper 3.5 or newer. Class Safe. Needs lease.ttl of 1s or more.
                     properties:
                       chroot:
                         default: /pawl
@@ -654,13 +747,6 @@ spec:
                         minItems: 1
                         type: array
                         x-kubernetes-list-type: set
-                      sessionTimeout:
-                        default: 10s
-                        description: How long the server waits for a silent sidecar before it frees its keys. 1s to 5m, at most lease.ttl; the server itself allows 2 to 20 of its ticks, usually 4s to 40s. Default 10s.
-                        maxLength: 28
-                        minLength: 2
-                        pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
-                        type: string
                       tls:
                         description: 'TLS to the servers; their addresses then have the secureClientPort. Empty: it verifies against the public web authorities. Absent: plain text.'
                         properties:
@@ -715,15 +801,11 @@ spec:
                       message: must not have a segment . or .. and not lie below /zookeeper, which ZooKeeper keeps for itself
                       reason: FieldValueInvalid
                       rule: '!self.chroot.matches(''(/[.][.]?(/|$)|^/zookeeper(/|$))'')'
-                    - fieldPath: .sessionTimeout
-                      message: must be between 1s and 5m
-                      reason: FieldValueInvalid
-                      rule: '!has(self.sessionTimeout) || (duration(self.sessionTimeout) >= duration(''1s'') && duration(self.sessionTimeout) <= duration(''5m''))'
                 type: object
                 x-kubernetes-validations:
-                - message: must have exactly one of redis, redlock, postgres, etcd, zookeeper, kubernetes, memory
+                - message: must have exactly one of redis, redlock, postgres, etcd, zookeeper, kubernetes, bucket, memory
                   reason: FieldValueInvalid
-                  rule: '(has(self.redis) ? 1 : 0) + (has(self.redlock) ? 1 : 0) + (has(self.postgres) ? 1 : 0) + (has(self.etcd) ? 1 : 0) + (has(self.zookeeper) ? 1 : 0) + (has(self.kubernetes) ? 1 : 0) + (has(self.memory) ? 1 : 0) == 1'
+                  rule: '(has(self.redis) ? 1 : 0) + (has(self.redlock) ? 1 : 0) + (has(self.postgres) ? 1 : 0) + (has(self.etcd) ? 1 : 0) + (has(self.zookeeper) ? 1 : 0) + (has(self.kubernetes) ? 1 : 0) + (has(self.bucket) ? 1 : 0) + (has(self.memory) ? 1 : 0) == 1'
               keys:
                 default:
                   allow:
@@ -871,7 +953,7 @@ spec:
                   rule: '!has(self.idle) || !has(self.maxHold) || duration(self.idle) <= duration(self.maxHold)'
               purpose:
                 default: Efficiency
-                description: 'The cost of a second holder of a lock: Efficiency (work is done twice) or Correctness (data is damaged). Correctness needs a backend of class Safe: postgres, etcd, zookeeper or kubernetes. Default Efficiency.'
+                description: 'The cost of a second holder of a lock: Efficiency (work is done twice) or Correctness (data is damaged). Correctness needs a backend of class Safe: postgres, etcd, zookeeper, kubernetes or bucket. Default Efficiency.'
                 enum:
                 - Efficiency
                 - Correctness
@@ -967,11 +1049,11 @@ spec:
             type: object
             x-kubernetes-validations:
             - fieldPath: .purpose
-              message: 'Correctness needs a backend of class Safe (postgres, etcd, zookeeper, kubernetes): redis and redlock are BestEffort; use Efficiency and fencing at the resource'
+              message: 'Correctness needs a backend of class Safe (postgres, etcd, zookeeper, kubernetes, bucket): redis and redlock are BestEffort; use Efficiency and fencing at the resource'
               reason: FieldValueForbidden
               rule: self.purpose != 'Correctness' || !(has(self.backend.redis) || has(self.backend.redlock))
             - fieldPath: .purpose
-              message: 'Correctness needs a backend of class Safe (postgres, etcd, zookeeper, kubernetes): memory excludes only callers of the same sidecar'
+              message: 'Correctness needs a backend of class Safe (postgres, etcd, zookeeper, kubernetes, bucket): memory excludes only callers of the same sidecar'
               reason: FieldValueForbidden
               rule: self.purpose != 'Correctness' || !has(self.backend.memory)
             - fieldPath: .acquire.order
@@ -991,17 +1073,21 @@ spec:
               reason: FieldValueInvalid
               rule: '!has(self.backend.etcd) || duration(self.lease.ttl) >= duration(''1s'')'
             - fieldPath: .lease.ttl
+              message: 'must be at least 1s with zookeeper: each renewal waits for a majority''s disks'
+              reason: FieldValueInvalid
+              rule: '!has(self.backend.zookeeper) || duration(self.lease.ttl) >= duration(''1s'')'
+            - fieldPath: .lease.ttl
               message: 'must be at least 5s with kubernetes: each renewal is a write to the API server'
               reason: FieldValueInvalid
               rule: '!has(self.backend.kubernetes) || duration(self.lease.ttl) >= duration(''5s'')'
             - fieldPath: .lease.ttl
-              message: must be at least backend.zookeeper.sessionTimeout, at which the server frees a dead holder's keys
+              message: 'must be at least 5s with bucket: a write can take a second'
               reason: FieldValueInvalid
-              rule: '!has(self.backend.zookeeper) || duration(self.lease.ttl) >= duration(self.backend.zookeeper.sessionTimeout)'
+              rule: '!has(self.backend.bucket) || duration(self.lease.ttl) >= duration(''5s'')'
             - fieldPath: .backend
               message: 'must stay with the same server and schema with purpose Correctness, since sidecars read a change at different times and one key would have two holders: delete the policy and create it anew, then the operator waits until the leases of the old one have ended'
               reason: FieldValueForbidden
-              rule: (self.purpose != 'Correctness' && oldSelf.purpose != 'Correctness') || ((has(self.backend.postgres) && has(oldSelf.backend.postgres) && self.backend.postgres.url.find('/[A-Za-z0-9_-]+([?].*)?$') == oldSelf.backend.postgres.url.find('/[A-Za-z0-9_-]+([?].*)?$') && self.backend.postgres.url.find('[^/@]*/[A-Za-z0-9_-]+([?].*)?$').split('/')[0].split(',').exists(x, x in oldSelf.backend.postgres.url.find('[^/@]*/[A-Za-z0-9_-]+([?].*)?$').split('/')[0].split(',')) && self.backend.postgres.schema == oldSelf.backend.postgres.schema) || (has(self.backend.etcd) && has(oldSelf.backend.etcd) && self.backend.etcd.endpoints.exists(x, oldSelf.backend.etcd.endpoints.exists(y, x.find('[^/]+$') == y.find('[^/]+$')))) || (has(self.backend.zookeeper) && has(oldSelf.backend.zookeeper) && self.backend.zookeeper.chroot == oldSelf.backend.zookeeper.chroot && self.backend.zookeeper.servers.exists(x, x in oldSelf.backend.zookeeper.servers)) || (has(self.backend.kubernetes) && has(oldSelf.backend.kubernetes)))
+              rule: '(self.purpose != ''Correctness'' && oldSelf.purpose != ''Correctness'') || ((has(self.backend.postgres) && has(oldSelf.backend.postgres) && self.backend.postgres.url.find(''/[A-Za-z0-9_-]+([?].*)?$'') == oldSelf.backend.postgres.url.find(''/[A-Za-z0-9_-]+([?].*)?$'') && self.backend.postgres.url.find(''[^/@]*/[A-Za-z0-9_-]+([?].*)?$'').split(''/'')[0].split('','').exists(x, x in oldSelf.backend.postgres.url.find(''[^/@]*/[A-Za-z0-9_-]+([?].*)?$'').split(''/'')[0].split('','')) && self.backend.postgres.schema == oldSelf.backend.postgres.schema) || (has(self.backend.etcd) && has(oldSelf.backend.etcd) && self.backend.etcd.endpoints.exists(x, oldSelf.backend.etcd.endpoints.exists(y, x.find(''[^/]+$'') == y.find(''[^/]+$'')))) || (has(self.backend.zookeeper) && has(oldSelf.backend.zookeeper) && self.backend.zookeeper.chroot == oldSelf.backend.zookeeper.chroot && self.backend.zookeeper.servers.exists(x, x in oldSelf.backend.zookeeper.servers)) || (has(self.backend.kubernetes) && has(oldSelf.backend.kubernetes)) || (has(self.backend.bucket) && has(oldSelf.backend.bucket) && (has(self.backend.bucket.url) ? self.backend.bucket.url : '''') == (has(oldSelf.backend.bucket.url) ? oldSelf.backend.bucket.url : '''') && (has(self.backend.bucket.endpoint) ? self.backend.bucket.endpoint : '''') == (has(oldSelf.backend.bucket.endpoint) ? oldSelf.backend.bucket.endpoint : '''')))'
             - fieldPath: .keys.prefix
               message: 'must stay as it is with purpose Correctness, since sidecars read a change at different times and one key would have two holders: delete the policy and create it anew, then the operator waits until the leases of the old one have ended'
               reason: FieldValueForbidden
@@ -1011,7 +1097,7 @@ spec:
             nullable: true
             properties:
               backend:
-                description: 'The configured backend: redis, redlock, postgres, etcd, zookeeper, kubernetes or memory. Shown in the column BACKEND.'
+                description: 'The configured backend: redis, redlock, postgres, etcd, zookeeper, kubernetes, bucket or memory. Shown in the column BACKEND.'
                 maxLength: 16
                 minLength: 1
                 type: string

@@ -144,6 +144,7 @@
 - {name: short ttl on zookeeper, base: zookeeper, set: {spec.lease.ttl: 500ms}, field: spec.lease.ttl, message: must be at least 1s with zookeeper, by: rule}
 
 # --- bucket ---
+- {name: azure without an account, base: bucket, set: {spec.backend.bucket.url: "az://locks"}, field: spec.backend.bucket.endpoint, message: "is needed with az://", by: rule}
 - {name: bucket by https, base: bucket, set: {spec.backend.bucket.url: "https://locks/pawl"}, field: spec.backend.bucket.url, message: "must be s3://bucket/prefix", by: rule}
 - {name: endpoint without a scheme, base: bucket, set: {spec.backend.bucket.endpoint: "minio:9000"}, field: spec.backend.bucket.endpoint, message: "must be http://host:port", by: rule}
 - {name: endpoint with password, base: bucket, set: {spec.backend.bucket.endpoint: "http://u:p@minio"}, field: spec.backend.bucket.endpoint, message: "must not contain a password", by: rule}

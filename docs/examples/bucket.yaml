@@ -12,3 +12,6 @@ spec:
       region: eu-west-1
   lease:
     ttl: 30s
+  acquire:
+    # Longer than the ttl, because a new pod must see the lock of a dead one unchanged for that time.
+    wait: 1m

@@ -1,4 +1,4 @@
-# ZooKeeper: safe, with the ensemble that is there already. A dead sidecar's keys are free when its session ends.
+# ZooKeeper: safe, with the ensemble that is there already.
 # The Secret `zookeeper` in the same namespace has the keys `username` and `password`; other users cannot touch the locks.
 apiVersion: pawl.dev/v1alpha1
 kind: LockPolicy

@@ -2,7 +2,7 @@
 //!
 //! * [`plan`]: the faults of a round, generated from a seed.
 //! * `turn`, `worker`: the application and its operations.
-//! * `bed`, `strike`, `failover`: the processes, and the execution of faults.
+//! * `bed`, `strike`, `failover`, `callers`: the processes, and the execution of faults.
 //! * `stage`: the clock, the protected resources and the [`history`], which [`judge`] checks.
 //!
 //! Each key protects a number that is read and written back after a pause, so that two concurrent holders lose an
@@ -33,6 +33,7 @@ use turn::{MAX_HOLD, Role};
 use worker::Worker;
 
 mod bed;
+mod callers;
 mod failover;
 pub mod plan;
 mod stage;

@@ -74,37 +74,14 @@ pub async fn measure(report: &mut Report) -> Result<(), Error> {
 
     let etcd = EtcdServer::start();
     let backend = json!({ "etcd": { "endpoints": [etcd.url()] } });
-    let keepalives = async || Ok(etcd.counter("etcd_debugging_lease_renewed_total").await);
-    hold(
-        report,
-        "etcd",
-        "keepalives/s",
-        1.0,
-        &backend,
-        None,
-        keepalives,
-    )
-    .await?;
+    let writes = async || Ok(etcd.counter("etcd_server_proposals_committed_total").await);
+    hold(report, "etcd", "writes/s", 2.0, &backend, None, writes).await?;
 
     let zookeeper = ZookeeperServer::start(Duration::from_secs(2));
     let servers = [format!("127.0.0.1:{}", zookeeper.port())];
     let backend = json!({ "zookeeper": { "servers": servers } });
-    let mut asked = 0;
-    let received = async || {
-        // The server counts this request too.
-        asked += 1;
-        Ok(u64::try_from(zookeeper.received())?.saturating_sub(asked))
-    };
-    hold(
-        report,
-        "ZooKeeper",
-        "requests/s",
-        1.0,
-        &backend,
-        None,
-        received,
-    )
-    .await?;
+    let writes = async || Ok(zookeeper.writes());
+    hold(report, "ZooKeeper", "writes/s", 2.0, &backend, None, writes).await?;
     Ok(())
 }
 
@@ -136,8 +113,8 @@ async fn hold(
         Ok::<_, Error>((api, leases))
     });
     let mut held = try_join_all(connections).await?;
-    // The first renewals are as irregular as the grants.
-    sleep(RUN / 4).await;
+    // The first renewals are as irregular as the grants, and each writes its lock record once.
+    sleep(RUN / 2).await;
     let processes = [("sidecar", sidecar.id())];
     let (before, start) = (count().await?, Spent::of(&processes)?);
     let started = cpu::of_descendants()?;

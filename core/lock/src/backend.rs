@@ -210,6 +210,8 @@ pub struct RenewRequest {
     /// Whether the hold gets a new token, larger than all that were granted for the key before. A shared hold needs one
     /// before it serves a new lease, because other sidecars may have acquired shared holds in the meantime.
     pub is_token_wanted: bool,
+    /// Whether the server must look at this very hold. A renewal that all holds share does not show that one was deleted.
+    pub is_confirming: bool,
 }
 
 /// The answer to a renewal.
@@ -247,7 +249,7 @@ pub struct ReleaseRequest {
 /// The answer to a release.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Released {
-    /// Whether the hold still belonged to this id.
+    /// Whether the hold still belonged to this id. It may be wrong if the call was repeated, so no answer to an owner depends on it.
     pub was_owner: bool,
     /// The answer to [`ReleaseRequest::next`]. It may be missing if the server had no room for that.
     pub next: Option<Acquired>,

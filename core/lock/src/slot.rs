@@ -67,6 +67,7 @@ use crate::{
 
 mod action;
 mod ask;
+mod confirm;
 mod end;
 mod event;
 mod jitter;
@@ -99,7 +100,7 @@ pub struct Slot {
     /// Renewals by callers that wait for a renewal of the hold, and when they arrived.
     renewals: Vec<(RenewId, LeaseRef, Instant)>,
     /// Released leases whose callers wait for the backend's answer.
-    confirms: Vec<LeaseRef>,
+    confirms: Vec<(LeaseRef, confirm::Progress)>,
     /// How long try-locks wait for the hold in their way: see rule 14. Zero if nothing can free the key for them.
     look: Duration,
     /// When the last acquire began.
@@ -219,6 +220,7 @@ impl Slot {
             Event::Shutdown(farewell) => self.shut_down(now, farewell, actions),
         }
         self.settle(now, actions);
+        self.answer_confirms(LossReason::Expired, actions);
     }
 
     /// Serves a new waiter at once if possible, and queues it otherwise.
@@ -304,7 +306,7 @@ impl Slot {
                     return false;
                 }
                 if *until <= now {
-                    self.end_abandoning(now, actions);
+                    self.end_abandoning(now);
                     return true;
                 }
                 if *ask_at <= now {
@@ -389,7 +391,11 @@ impl Slot {
             && self.latest < quiet
         {
             wake = wake.min(quiet);
-        } else if self.leases.is_empty() && self.queue.is_empty() && self.call.is_none() {
+        } else if self.leases.is_empty()
+            && self.queue.is_empty()
+            && self.call.is_none()
+            && !self.is_confirming()
+        {
             wake = wake.min(self.retained_until(hold));
         }
         wake

@@ -16,7 +16,7 @@ pub struct Bucket {
     /// characters.
     #[schemars(length(min = 1, max = MAX_ADDRESS))]
     pub url: String,
-    /// The server, such as `https://minio:9000`. Absent: the cloud's own. Up to 512 characters.
+    /// The server, such as `https://minio:9000`. Absent: the cloud's own; `az://` needs that of the storage account. Up to 512 characters.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = MAX_ADDRESS))]
     pub endpoint: Option<String>,
@@ -52,6 +52,12 @@ impl Ruled for Bucket {
                 "^(s3|gs|az)://[a-z0-9][a-z0-9._-]+(/[A-Za-z0-9_-][A-Za-z0-9._-]*)*/?$",
                 "must be s3://bucket/prefix, gs://bucket/prefix or az://container/prefix",
                 |bucket: &Self| vec![bucket.url.as_str()],
+            ),
+            Rule::new(
+                "endpoint",
+                "!self.url.startsWith('az://') || has(self.endpoint)",
+                "is needed with az://, such as https://account.blob.core.windows.net",
+                |bucket: &Self| !bucket.url.starts_with("az://") || bucket.endpoint.is_some(),
             ),
             Rule::new(
                 "tls",

@@ -104,6 +104,7 @@ async fn hold(
 ) -> &'static str {
     let renew = RenewRequest {
         is_token_wanted: false,
+        is_confirming: false,
         key: request.key.clone(),
         hold: request.hold,
         mode: request.mode,

@@ -368,6 +368,7 @@ async fn answer<T>(call: &str, future: pawl_lock::backend::BackendFuture<'_, T>)
 pub(crate) fn renewal(request: &AcquireRequest, token: BackendToken) -> RenewRequest {
     RenewRequest {
         is_token_wanted: false,
+        is_confirming: false,
         key: request.key.clone(),
         hold: request.hold,
         mode: request.mode,

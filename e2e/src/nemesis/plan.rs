@@ -87,6 +87,10 @@ pub enum Fault {
     RefuseWrites,
     /// A dump is restored that lacks the newest leases.
     RestoreDump,
+    /// The replica answers late, and many acquires wait for it.
+    DelayReplica,
+    /// One of two connections that got the same grant is reset.
+    ResetCaller,
     /// A key is deleted at the server.
     ForgetKey,
     /// `lease.ttl` is changed and restored.
@@ -113,7 +117,7 @@ impl Plan {
     /// order.
     pub fn strict(backend: Backend, seed: u64) -> Self {
         // Each fault takes longer with ttls of five seconds and more.
-        let most = if matches!(backend, Backend::Kubernetes | Backend::Bucket) {
+        let most = if backend == Backend::Kubernetes {
             5
         } else {
             usize::MAX
@@ -224,10 +228,10 @@ impl Backend {
     /// The faults under which it must keep all promises.
     fn faults(self) -> Vec<Fault> {
         use Fault::{
-            CrashServer, EditTimes, EmptyOneServer, EndSessions, ForgetKey, HoldAnswers, HoldLinks,
-            HoldRequests, IsolateServer, KillSidecar, LockRow, MovePolicy, MoveSlots, PauseServer,
-            RefuseWrites, RemovePolicy, ResetLinks, RestartServer, RestoreDump, RevokeLeases,
-            StallLinks, StopSidecar, TermSidecar,
+            CrashServer, DelayReplica, EditTimes, EmptyOneServer, EndSessions, ForgetKey,
+            HoldAnswers, HoldLinks, HoldRequests, IsolateServer, KillSidecar, LockRow, MovePolicy,
+            MoveSlots, PauseServer, RefuseWrites, RemovePolicy, ResetCaller, ResetLinks,
+            RestartServer, RestoreDump, RevokeLeases, StallLinks, StopSidecar, TermSidecar,
         };
         let mut faults = vec![
             StopSidecar,
@@ -243,8 +247,9 @@ impl Backend {
             RemovePolicy,
         ];
         faults.extend_from_slice(match self {
-            Self::Redis => &[RestartServer, EndSessions, ForgetKey],
+            Self::Redis => &[RestartServer, EndSessions, ForgetKey, ResetCaller],
             Self::Sentinel => &[
+                DelayReplica,
                 RestartServer,
                 EndSessions,
                 ForgetKey,
@@ -303,6 +308,8 @@ impl Fault {
                 | Self::StallLinks
                 | Self::EndSessions
                 | Self::LockRow
+                | Self::DelayReplica
+                | Self::ResetCaller
                 | Self::EditTimes
                 | Self::MoveSlots
         )

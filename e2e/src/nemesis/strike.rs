@@ -37,6 +37,9 @@ impl Bed {
             let began = stage.now();
             if fault == Fault::ForgetKey {
                 self.forget_keys(stage).await;
+            } else if fault == Fault::ResetCaller {
+                // The fault before it may still refuse the acquire.
+                drop(self.reset_caller(stage, sidecar).await);
             } else if !self.replace_servers(fault, sidecar).await {
                 self.one(fault, sidecar).await;
             }
@@ -102,8 +105,9 @@ impl Bed {
             Fault::LockRow | Fault::RefuseWrites | Fault::RestoreDump => {
                 block_in_place(|| self.servers.administer(fault, self.backend));
             }
+            Fault::DelayReplica => self.delay_replica(sidecar, beyond_ttl).await,
             // See `strike`.
-            Fault::ForgetKey | Fault::MoveSlots | Fault::LoseWrites => {}
+            Fault::ForgetKey | Fault::ResetCaller | Fault::MoveSlots | Fault::LoseWrites => {}
             Fault::EditTimes => {
                 let ttl = Some(self.backend.max_ttl());
                 self.edit(

@@ -121,7 +121,8 @@ impl BucketServer {
         ));
         until("the bucket can be written", || {
             self.request("PUT", "", "");
-            self.request("PUT", "/ready", "yes").is_some()
+            // SeaweedFS accepts one write, and delays the next ones until all its volumes exist.
+            (0..3).all(|_| self.request("PUT", "/ready", "yes").is_some())
         });
     }
 

@@ -201,6 +201,19 @@ impl ZookeeperServer {
         self.count("Received: ")
     }
 
+    /// The number of its last transaction.
+    ///
+    /// # Panics
+    /// If it does not answer.
+    pub fn writes(&self) -> u64 {
+        let status = self.status().expect("it answers");
+        let zxid = status
+            .lines()
+            .find_map(|line| line.strip_prefix("Zxid: 0x"));
+        zxid.and_then(|zxid| u64::from_str_radix(zxid, 16).ok())
+            .expect(&status)
+    }
+
     fn count(&self, name: &str) -> usize {
         let status = self.status().expect("it answers");
         let count = status.lines().find_map(|line| line.strip_prefix(name));

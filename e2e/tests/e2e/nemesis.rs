@@ -145,6 +145,7 @@ mod test_all {
                 Backend::Row,
                 Backend::Pooled,
                 Backend::Zookeeper,
+                Backend::Bucket,
             ],
         );
     }

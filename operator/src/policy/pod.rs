@@ -102,7 +102,11 @@ pub fn restarted(pod: &Pod) -> Option<String> {
 
 /// The containers that may use the sidecar.
 fn callers(status: &PodStatus) -> impl Iterator<Item = &ContainerStatus> {
-    let lists = [&status.init_container_statuses, &status.container_statuses];
+    let lists = [
+        &status.init_container_statuses,
+        &status.container_statuses,
+        &status.ephemeral_container_statuses,
+    ];
     let all = lists.into_iter().flatten().flatten();
     all.filter(|one| one.name != SIDECAR_CONTAINER && !is_mesh_container(&one.name))
 }

@@ -21,7 +21,7 @@ use parking_lot::Mutex;
 use pawl_lock::{
     BackendError, Ttl,
     backend::{Category, Finding, Outcome, Profile},
-    record::{Claim, Record, Version},
+    record::Version,
 };
 use tokio::time::timeout;
 
@@ -30,6 +30,7 @@ use super::recorded::{
     Recorded,
     cache::Cache,
     store::{Name, Page, Put, Store, Stored, Written},
+    unreadable,
 };
 use base::Base;
 pub use config::EtcdConfig;
@@ -170,7 +171,7 @@ impl EtcdStore {
             match self.connections.call_on(link, TXN, put).await {
                 Ok(TxnResponse { succeeded, .. }) if succeeded => self.trust.is_told(),
                 Ok(_) => {}
-                // Releases need no space.
+                // Reads and the check need no space.
                 Err(error) if error.category() == Category::Full => return Ok(()),
                 Err(error) => return Err(error),
             }
@@ -215,14 +216,16 @@ impl EtcdStore {
         let answer: RangeResponse = self.connections.call_on(link, RANGE, read).await?;
         Ok((
             answer.header.unwrap_or_default(),
-            self.note_base(answer.kvs),
+            self.note_base(answer.kvs)?,
         ))
     }
 
-    fn note_base(&self, kvs: Vec<KeyValue>) -> Base {
+    fn note_base(&self, kvs: Vec<KeyValue>) -> Result<Base, BackendError> {
         let mut base = self.base.lock();
-        *base = base.of(kvs);
-        base.clone()
+        *base = base
+            .of(kvs)
+            .map_err(|why| unreadable(self, &Name::Floor, &why.into()))?;
+        Ok(base.clone())
     }
 
     fn longest_ttl(&self) -> Duration {
@@ -317,20 +320,12 @@ impl Store for EtcdStore {
         let current = RangeRequest::of((key.clone(), Vec::new()));
         let reads = vec![Op::Range(current), Op::Range(base.read())];
         let request = transaction(compare, vec![write], reads);
-        let (revision, mut answer) = match self.transact(&link, request).await {
-            // A cluster without space still deletes. The next token is not below the clock.
-            Err(error) if error.category() == Category::Full && put.lock.is_some_and(is_free) => {
-                let compare = vec![at(key.clone(), revision(put.version))];
-                let delete = transaction(compare, vec![deletion(key)], Vec::new());
-                self.transact(&link, delete).await?
-            }
-            answer => answer?,
-        };
+        let (revision, mut answer) = self.transact(&link, request).await?;
         if answer.succeeded {
             return Ok(Written::Done(version(revision)));
         }
         if let Some(base) = read_by(answer.responses.pop()) {
-            self.note_base(base);
+            self.note_base(base)?;
         }
         Ok(match read_by(answer.responses.pop()) {
             Some(kvs) => Written::Found(kvs.into_iter().next().map(stored)),
@@ -426,10 +421,6 @@ fn transaction(compare: Vec<Compare>, writes: Vec<Op>, others: Vec<Op>) -> TxnRe
         success: steps(writes),
         failure: steps(others),
     }
-}
-
-fn is_free(lock: &Record) -> bool {
-    !lock.claims.iter().any(Claim::is_held)
 }
 
 fn deletion(key: Vec<u8>) -> Op {

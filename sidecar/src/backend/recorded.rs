@@ -26,7 +26,7 @@ use pawl_lock::{
     record::{Draft, Fence, Form as _, Need, NoRoom, Unreadable, Version},
 };
 use tokio::{
-    sync::Semaphore,
+    sync::{Semaphore, SemaphorePermit},
     time::{sleep, timeout},
 };
 
@@ -79,6 +79,14 @@ impl<S: Store> Recorded<S> {
         self.cache.clock.now()
     }
 
+    /// Waits until fewer than [`Store::MAX_CALLS`] calls are under way. If that is so, it does not yield to other tasks.
+    async fn turn(&self) -> Option<SemaphorePermit<'_>> {
+        match self.calls.try_acquire() {
+            Ok(turn) => Some(turn),
+            Err(_) => self.calls.acquire().await.ok(),
+        }
+    }
+
     fn pause(&self, tries: u32) -> Duration {
         let (first, last) = PAUSE;
         let most = first.saturating_mul(1 << tries.min(10)).min(last);
@@ -104,7 +112,7 @@ impl<S: Store> Recorded<S> {
         mut act: impl FnMut(&mut Draft<'_>) -> Result<T, NoRoom>,
     ) -> Result<(T, u64), BackendError> {
         let name = Name::Lock(key.clone());
-        let _turn = self.calls.acquire().await;
+        let _turn = self.turn().await;
         // A record that is not known usually does not exist. The write finds out.
         let mut known = self.cache.latest(key);
         let (mut is_fresh, mut looks) = (false, 0);
@@ -269,7 +277,7 @@ impl<S: Store> Recorded<S> {
             Ok(next)
         });
         let (next, revision) = match changed.await {
-            // A full server may still free a key, but not give it to a waiter.
+            // A record without room for the next attempt can still be released.
             Err(error) if error.category() == Category::Full => {
                 let released = self.change(&request.key, |draft| {
                     was_owner = draft.release(request.hold);
@@ -279,7 +287,10 @@ impl<S: Store> Recorded<S> {
             }
             changed => changed?,
         };
-        self.cache.leaves(&request.key, request.hold);
+        // An expired claim stays in the record, and a beat that is answered late may revive it.
+        if was_owner || S::IS_LOCAL {
+            self.cache.leaves(&request.key, request.hold);
+        }
         let next = request.next.as_ref().zip(next);
         Ok(Released {
             was_owner,
@@ -310,7 +321,7 @@ impl<S: Store> Recorded<S> {
 
     async fn fence(&self, key: &Key, token: FencingToken) -> Result<FenceVerdict, BackendError> {
         self.store.admit().await?;
-        let _turn = self.calls.acquire().await;
+        let _turn = self.turn().await;
         let name = Name::Fence(key.clone());
         let mut known: Option<(Fence, Version)> = None;
         for tries in 0..MAX_TRIES {
@@ -355,11 +366,18 @@ impl<S: Store> Recorded<S> {
         self.store.check().await
     }
 
-    /// Releases holds that a pulse extends and nobody renews any more.
+    /// Forgets the claims that get no calls any more, and releases those that a pulse may extend.
     async fn keep_tidy(&self) {
         loop {
             sleep(TIDY).await;
-            for (key, hold) in self.cache.overdue() {
+            self.beating
+                .lock()
+                .retain(|_, gate| Arc::strong_count(gate) > 1);
+            for (key, hold, may_have_pulse) in self.cache.overdue() {
+                if !may_have_pulse {
+                    self.cache.leaves(&key, hold);
+                    continue;
+                }
                 let removed = timeout(TIDY_TIMEOUT, self.remove(&key, hold)).await;
                 if let Ok(Err(error)) = removed {
                     tracing::debug!(%error, %key, "a hold cannot be released yet");

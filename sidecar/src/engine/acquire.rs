@@ -46,7 +46,6 @@ impl State {
             mode: ask.mode,
             renew: checked.renew,
             attached: ask.attached,
-            is_look: ask.is_look,
             ttl: checked.ttl,
             started: now,
             wait_until: now.saturating_add(checked.wait),

@@ -21,8 +21,6 @@ pub(super) struct Acquisition {
     pub(super) mode: Mode,
     pub(super) renew: Renew,
     pub(super) attached: bool,
-    /// See [`super::Ask::is_look`].
-    pub(super) is_look: bool,
     pub(super) ttl: Ttl,
     pub(super) started: Instant,
     pub(super) wait_until: Instant,
@@ -143,7 +141,6 @@ impl Acquisitions {
             return;
         };
         match &outcome {
-            _ if acquisition.is_look => {}
             Ok(granted) => acquisition.service.metrics.granted(granted.waited),
             Err(error) => acquisition.service.metrics.refused(error.category()),
         }

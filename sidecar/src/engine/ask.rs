@@ -31,8 +31,6 @@ pub struct Ask {
     /// Whether the caller's open stream shows the owner's life from the grant on. Such a lease has no idle limit, so
     /// the stream must release it when it ends ([`super::Engine::give_up`]).
     pub attached: bool,
-    /// Whether this only finds out if the key is in use. Such an acquire is not counted in the metrics.
-    pub is_look: bool,
 }
 
 /// The keys of an acquire: one, or several that are taken all or none.

@@ -72,10 +72,11 @@ impl Ended {
     }
 
     /// Replaces the end of a released lease by what the backend says of it.
-    pub(super) fn change(&mut self, id: &LeaseId, end: End) {
-        if let Some(known) = self.known.get_mut(id) {
-            *known = end;
+    pub(super) fn change(&mut self, now: Instant, id: LeaseId, end: End) {
+        if let Some(index) = self.released.iter().rposition(|(_, of)| *of == id) {
+            self.released.remove(index);
         }
+        self.add(now, id, end);
     }
 
     /// Whether the backend has said that the lease is released; otherwise the error of a call on it.
@@ -110,7 +111,8 @@ mod tests {
         let mut ended = Ended::default();
         let now = Instant::from_nanos(1);
         let lost = LeaseId::random();
-        ended.add(now, lost, End::Lost(LossReason::Expired));
+        ended.add(now, lost, End::Released);
+        ended.change(now, lost, End::Lost(LossReason::Expired));
         let first = LeaseId::random();
         ended.add(now, first, End::Released);
         assert!(matches!(ended.error(&first), LeaseError::Released));

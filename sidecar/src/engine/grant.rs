@@ -83,7 +83,6 @@ impl State {
             // The acquiring stream is one; streams of events that open and close count beside it.
             attached: u32::from(acquisition.attached),
             is_bound: false,
-            is_look: acquisition.is_look,
             renewals: None,
             changes: None,
         };

@@ -45,8 +45,6 @@ pub(super) struct Lease {
     pub(super) attached: u32,
     /// Whether it ends with a process, which runs for as long as the lease lives.
     pub(super) is_bound: bool,
-    /// See [`super::Ask::is_look`].
-    pub(super) is_look: bool,
     /// Shared with each renewal of a key that is under way, so that the references count them. Made by the first renewal.
     pub(super) renewals: Option<Rc<()>>,
     /// Made by the first subscription.
@@ -205,10 +203,8 @@ impl Leases {
             }
             End::Released | End::Confirmed => None,
         };
-        if !lease.is_look {
-            let held_for = now.saturating_since(lease.granted);
-            lease.service.metrics.ended(held_for, lost);
-        }
+        let held_for = now.saturating_since(lease.granted);
+        lease.service.metrics.ended(held_for, lost);
         Ok(lease)
     }
 
@@ -278,7 +274,7 @@ impl Leases {
     }
 
     /// Takes the backend's answer about one key of a released lease.
-    pub(super) fn confirmed(&mut self, part: (Id, LeaseRef), answer: Confirmation) {
+    pub(super) fn confirmed(&mut self, now: Instant, part: (Id, LeaseRef), answer: Confirmation) {
         let Some(id) = self.unconfirmed_parts.get(&part).copied() else {
             return;
         };
@@ -299,7 +295,7 @@ impl Leases {
         };
         asked.answer.send_replace(Some(answer));
         if let Some(end) = end {
-            self.ended.change(&id, end);
+            self.ended.change(now, id, end);
             self.forget_question(&id);
         }
     }

@@ -43,7 +43,9 @@ impl State {
             Action::Refuse { waiter, refusal } => self.refused(slot, waiter, refusal),
             Action::RenewAnswer { id, result } => self.leases.renewed(id, result),
             Action::Lease { lease, change } => self.changed(now, slot, lease, change),
-            Action::Confirmed { lease, answer } => self.leases.confirmed((slot, lease), answer),
+            Action::Confirmed { lease, answer } => {
+                self.leases.confirmed(now, (slot, lease), answer)
+            }
         }
     }
 

@@ -15,6 +15,8 @@ use crate::{
     observation::Observations,
 };
 
+/// The longest lock delay that a policy may have.
+const MAX_LOCK_DELAY: Duration = Duration::from_mins(10);
 /// How far two readings of a wall clock for one instant may differ, in milliseconds.
 const CLOCK_ERROR: i64 = 50;
 
@@ -107,10 +109,11 @@ impl<'a> Draft<'a> {
         }
         if let Some(until) = self.obstacle(request) {
             self.take_place(request);
+            self.skip_dead_waiter(request.lock_delay)?;
             return Ok(Acquired::Busy(self.busy(request, until)));
         }
         self.remove(|claim| claim.id == request.hold);
-        self.tidy();
+        self.tidy(Duration::ZERO);
         self.record.token = self.next_token()?;
         let mut claim = Claim::new(request, self.view.wall);
         claim.token = self.record.token;
@@ -197,8 +200,10 @@ impl<'a> Draft<'a> {
         let mut places = places.filter(|other| other.id == place.id && other.mode == place.mode);
         let is_fresh = |old: &Claim| {
             let left = self.left(old);
+            // The age is counted on the boot clock, whose rate may differ by 1 %.
+            let error = CLOCK_ERROR + (self.view.wall - since_ms) / 100;
             // The next request arrives after a third of the time.
-            left > old.keep.min(place.keep) / 2 && old.since_ms <= since_ms + CLOCK_ERROR
+            left > old.keep.min(place.keep) / 2 && old.since_ms <= since_ms + error
         };
         if places.next().is_some_and(is_fresh) {
             return;
@@ -279,6 +284,22 @@ impl<'a> Draft<'a> {
         Ok(())
     }
 
+    /// Passes on a key that was given to a dead waiter. If the next one is dead too, it then delays the others for a ttl at most,
+    /// and not for the whole time of its place.
+    fn skip_dead_waiter(&mut self, lock_delay: Duration) -> Result<(), NoRoom> {
+        let first = self.record.claims.first();
+        if first.is_some_and(|claim| claim.is_given && self.has_expired(claim, lock_delay)) {
+            self.tidy(lock_delay);
+            self.pass_on()?;
+        }
+        Ok(())
+    }
+
+    /// Whether a claim expired at least this long ago.
+    fn has_expired(&self, claim: &Claim, ago: Duration) -> bool {
+        matches!(self.life(claim), Life::Over(end) if end.saturating_add(ago) <= self.view.now)
+    }
+
     /// Removes whatever an attempt has. It changes the record in any case, so that calls in flight find another version.
     pub fn abandon(&mut self, id: HoldId) {
         self.remove(|claim| claim.id == id);
@@ -290,14 +311,14 @@ impl<'a> Draft<'a> {
         for claim in &self.record.claims {
             self.blocks_until(claim);
         }
-        self.tidy();
+        self.tidy(MAX_LOCK_DELAY);
     }
 
-    /// Removes the expired claims.
-    fn tidy(&mut self) {
+    /// Removes the claims that expired at least this long ago.
+    fn tidy(&mut self, ago: Duration) {
         let mut claims = std::mem::take(&mut self.record.claims);
         let before = claims.len();
-        claims.retain(|claim| !matches!(self.life(claim), Life::Over(_)));
+        claims.retain(|claim| !self.has_expired(claim, ago));
         self.is_changed |= claims.len() < before;
         self.record.claims = claims;
     }
@@ -371,7 +392,11 @@ impl<'a> Draft<'a> {
     fn extended(&self, index: usize, ttl: Duration) -> Duration {
         let left = self.left(&self.record.claims[index]);
         // Fractions of a millisecond are not stored.
-        ttl.max(left + Duration::from_millis(1))
+        if left <= ttl {
+            ttl
+        } else {
+            left + Duration::from_millis(1)
+        }
     }
 
     /// Larger than the last one, whatever the clock says. It is not below the clock, so that tokens also increase after the

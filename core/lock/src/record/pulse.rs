@@ -226,6 +226,12 @@ impl Pulses {
     pub fn beat(&mut self, ttl: Duration, now: Instant, wall: i64, random: u64) -> Option<Write> {
         let is_known = |own: &OwnPulse| own.is_of(ttl);
         let index = self.own.iter().position(is_known).unwrap_or_else(|| {
+            // Callers choose their ttls, and may never use one again.
+            self.own.retain(|own| {
+                own.retired
+                    .or(own.since)
+                    .is_none_or(|at| now.saturating_since(at) < MEMORY)
+            });
             self.own.push(OwnPulse {
                 id: random >> 11,
                 ttl,
@@ -293,10 +299,6 @@ impl Pulses {
 
     fn retire(&mut self, index: usize, now: Instant) {
         self.own[index].retired = Some(now);
-        self.own.retain(|own| {
-            own.retired
-                .is_none_or(|at| now.saturating_since(at) < MEMORY)
-        });
     }
 }
 

@@ -63,9 +63,9 @@ pub enum Action {
 pub enum Confirmation {
     /// The hold was there until the release, and is released or serves other leases.
     Released,
-    /// The hold was gone before: the lease was lost, and its owner did not know.
+    /// The hold was gone before, or it expired before the backend answered.
     Lost(LossReason),
-    /// The backend did not answer. It is asked again until nothing of the hold can be left.
+    /// The backend did not answer. It is asked again until the hold expires.
     Unknown(Arc<BackendError>),
 }
 

@@ -4,7 +4,8 @@ use std::{sync::Arc, time::Duration};
 
 use super::{
     Slot,
-    action::{Action, Call, Confirmation, LeaseChange, RenewRefusal},
+    action::{Action, Call, LeaseChange, RenewRefusal},
+    confirm::Progress,
     event::{Answer, CallId},
     jitter::ABANDON,
     phase::{Attempt, HAND_OVER, Hold, IDLE_LOOK, LOOK, MAX_IDLE_LOOK, Phase, Remote},
@@ -160,7 +161,7 @@ impl Slot {
                 self.renewed(now, hold, called, result, actions)
             }
             (Phase::Releasing { hold, next }, Answer::Release(result)) => {
-                self.released(now, hold, next, result, actions)
+                self.released(now, hold, next, result)
             }
             (
                 Phase::Abandoning {
@@ -174,14 +175,12 @@ impl Slot {
             ) => match result {
                 Ok(Abandoned::Settled) => {
                     self.last_error = None;
-                    self.confirm_all(&Confirmation::Released, actions);
                     Self::go_on(now, then)
                 }
                 unsettled => {
                     if let Err(error) = unsettled {
                         self.last_error = Some(Arc::new(error));
                     }
-                    self.confirms_unanswered(actions);
                     self.abandon_again(now, attempt, until, failures, then)
                 }
             },
@@ -371,9 +370,7 @@ impl Slot {
                     });
                 }
                 self.answer_renewals(now, &hold, called, actions);
-                if hold.doubted.is_none() {
-                    self.confirm_all(&Confirmation::Released, actions);
-                }
+                self.advance_confirms(Progress::Sent, Progress::Confirmed);
                 Phase::Holding(hold)
             }
             Ok(Renewed::NotOwner) => {
@@ -382,7 +379,6 @@ impl Slot {
                 } else {
                     LossReason::NotOwner
                 };
-                self.confirm_all(&Confirmation::Lost(reason), actions);
                 let stands = self.leases.iter().map(|lease| lease.stands_until(now));
                 let stands = stands.fold(self.reserved_until.max(now), Instant::max);
                 self.lose_all(reason, actions);
@@ -413,8 +409,8 @@ impl Slot {
                     let result = Err(RenewRefusal::Backend(Arc::clone(&error)));
                     actions.push(Action::RenewAnswer { id, result });
                 }
+                self.confirms_unanswered(&error, actions);
                 self.last_error = Some(error);
-                self.confirms_unanswered(actions);
                 Phase::Holding(hold)
             }
         }
@@ -426,20 +422,10 @@ impl Slot {
         hold: Attempt,
         next: Option<Attempt>,
         result: Result<Released, BackendError>,
-        actions: &mut Vec<Action>,
     ) -> Phase {
         match result {
-            Ok(Released {
-                was_owner,
-                next: answer,
-            }) => {
+            Ok(Released { next: answer, .. }) => {
                 self.last_error = None;
-                let confirmation = if was_owner {
-                    Confirmation::Released
-                } else {
-                    Confirmation::Lost(LossReason::NotOwner)
-                };
-                self.confirm_all(&confirmation, actions);
                 match (next, answer) {
                     (Some(attempt), Some(acquired)) => self.acquired(now, attempt, Ok(acquired)),
                     (next, _) => Self::go_on(now, next),
@@ -452,7 +438,6 @@ impl Slot {
                     ..next
                 });
                 self.last_error = Some(Arc::new(error));
-                self.confirms_unanswered(actions);
                 // The release may not have taken effect, so the hold is abandoned.
                 hold.abandoned(now, next)
             }

@@ -4,13 +4,14 @@ use std::{sync::Arc, time::Duration};
 
 use super::{
     Slot,
-    action::{Action, Confirmation, LeaseChange, Refusal, RenewRefusal},
+    action::{Action, LeaseChange, Refusal, RenewRefusal},
+    confirm::Progress,
     event::{Farewell, RenewId},
     leases::Lease,
     phase::{Hold, Phase},
 };
 use crate::{
-    backend::{BackendError, Holder},
+    backend::Holder,
     lease::{LeaseRef, LossReason},
     time::{Instant, Ttl},
 };
@@ -50,7 +51,6 @@ impl Slot {
             } else {
                 Phase::Free { retry_at: None }
             };
-            self.confirm_all(&Confirmation::Released, actions);
         } else if self.call.is_some() || self.queue.is_empty() {
             // A renewal in flight may still extend the hold, so it is abandoned.
             self.phase = hold.attempt.clone().abandoned(now, None);
@@ -67,6 +67,7 @@ impl Slot {
         while let Some(lease) = self.leases.pop() {
             self.report_lost(lease.id, reason, actions);
         }
+        self.answer_confirms(reason, actions);
         // The backend applies the lock delay now that the hold is gone.
         self.quiet_until = None;
         self.reserved_until = Instant::default();
@@ -131,11 +132,7 @@ impl Slot {
         self.left(now);
         self.refuse_renewals(lease, &RenewRefusal::Unknown, actions);
         if confirm {
-            self.confirms.push(lease);
-            if let Phase::Holding(hold) = &mut self.phase {
-                // Only an answer to a later request tells whether the hold was there until now.
-                hold.doubt(now);
-            }
+            self.confirms.push((lease, Progress::Asked));
         }
     }
 
@@ -210,7 +207,8 @@ impl Slot {
         if is_believed && matches!(self.phase, Phase::Holding(_)) {
             self.refuse_all(reason, actions);
             self.phase = Phase::Free { retry_at: None };
-            self.confirms_unanswered(actions);
+            self.confirms_unanswered(&Arc::new(crate::BackendError::timeout()), actions);
+            self.confirms.clear();
             self.lose_all(reason, actions);
         } else {
             self.drain(now, reason, actions);
@@ -391,34 +389,12 @@ impl Slot {
         })
     }
 
-    /// Reports the backend's final answer for all released leases whose callers asked for it.
-    pub(super) fn confirm_all(&mut self, answer: &Confirmation, actions: &mut Vec<Action>) {
-        for lease in self.confirms.drain(..) {
-            let answer = answer.clone();
-            actions.push(Action::Confirmed { lease, answer });
-        }
-    }
-
-    /// Reports that the backend did not answer for them yet.
-    pub(super) fn confirms_unanswered(&self, actions: &mut Vec<Action>) {
-        let error = self.last_error.clone();
-        let error = error.unwrap_or_else(|| Arc::new(BackendError::timeout()));
-        for lease in &self.confirms {
-            let answer = Confirmation::Unknown(Arc::clone(&error));
-            actions.push(Action::Confirmed {
-                lease: *lease,
-                answer,
-            });
-        }
-    }
-
     /// Ends an abandonment whose time has passed: nothing is left at the backend, even if it never confirmed that.
-    pub(super) fn end_abandoning(&mut self, now: Instant, actions: &mut Vec<Action>) {
+    pub(super) fn end_abandoning(&mut self, now: Instant) {
         let phase = std::mem::replace(&mut self.phase, Phase::Free { retry_at: None });
         if let Phase::Abandoning { then, .. } = phase {
             self.phase = Self::go_on(now, then);
         }
-        self.confirm_all(&Confirmation::Released, actions);
     }
 }
 

@@ -201,6 +201,7 @@ impl Hold {
         self.renew_at = renewal(self.attempt.id, called, self.kept);
         self.renew_failures = 0;
         self.doubted = self.doubted.filter(|since| *since > called);
+        self.renew_at = self.doubted.unwrap_or(self.renew_at);
         self.is_uncertain &= self.doubted.is_some();
         if let Some(token) = token {
             self.token = token;

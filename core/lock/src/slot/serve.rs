@@ -5,6 +5,7 @@ use std::{sync::Arc, time::Duration};
 use super::{
     Slot,
     action::{Action, Call},
+    confirm::Progress,
     leases::Lease,
     phase::{Hold, Phase, Remote},
     queue::Waiter,
@@ -40,6 +41,9 @@ impl Slot {
         }
         // An owner that does not know of its lease's end may still rely on it, so the hold counts as in use.
         let is_free = self.leases.is_empty() && now >= self.reserved_until;
+        if is_free && self.is_confirming() {
+            return Admission::Renewed;
+        }
         let must_change = hold.attempt.mode != waiter.mode || self.must_yield(hold, waiter);
         let token = hold.next_token().filter(|_| !must_change);
         let Some(token) = token else {
@@ -189,11 +193,13 @@ impl Slot {
         if self.call.is_some() {
             return false;
         }
-        if self.leases.is_empty() && self.is_release_due(now, hold) {
+        if self.leases.is_empty() && !self.is_confirming() && self.is_release_due(now, hold) {
             self.release_hold(now, actions);
             return true;
         }
-        let is_wanted = matches!(admission, Some(Admission::Renewed)) || !self.renewals.is_empty();
+        let is_wanted = matches!(admission, Some(Admission::Renewed))
+            || !self.renewals.is_empty()
+            || self.is_confirming();
         let is_due = self.renew_due().is_some_and(|due| due <= now);
         if is_due || (is_wanted && hold.renew_failures == 0) {
             self.renew_hold(now, actions);
@@ -266,6 +272,8 @@ impl Slot {
     }
 
     fn renew_hold(&mut self, now: Instant, actions: &mut Vec<Action>) {
+        self.advance_confirms(Progress::Asked, Progress::Sent);
+        let is_confirming = self.is_confirming();
         let Phase::Holding(hold) = &mut self.phase else {
             return;
         };
@@ -289,6 +297,7 @@ impl Slot {
             ttl,
             owner: attempt.owner.clone(),
             is_token_wanted,
+            is_confirming,
         };
         self.start(now, Call::Renew(request), patience, actions);
     }

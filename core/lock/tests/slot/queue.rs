@@ -241,3 +241,29 @@ fn a_grant_that_a_later_request_may_have_overtaken_is_read_back() {
         "no lease before the answer"
     );
 }
+
+#[test]
+fn a_waiter_does_not_inherit_the_place_of_one_that_left() {
+    let mut story = Story::new(Order::Fifo);
+    let first = story.acquire(Mode::Exclusive, 60_000, Renew::Auto);
+    let (call, Call::Acquire(old)) = story.call() else {
+        panic!("an acquire")
+    };
+    story.answer(call, Answer::Acquire(Ok(Acquired::Busy(Busy::default()))));
+    story
+        .after(200)
+        .acquire(Mode::Exclusive, 60_000, Renew::Auto);
+    story.after(100).on(Event::Cancel(first));
+    let (call, Call::Abandon(_)) = story.call() else {
+        panic!("the place stays")
+    };
+    story.answer(
+        call,
+        Answer::Abandon(Ok(pawl_lock::backend::Abandoned::Settled)),
+    );
+    let (_, Call::Acquire(new)) = story.call() else {
+        panic!("an acquire")
+    };
+    assert_ne!(new.hold, old.hold);
+    assert_eq!(new.place.unwrap().age, Duration::from_millis(100));
+}

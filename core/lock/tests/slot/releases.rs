@@ -2,12 +2,18 @@
 
 use pawl_lock::{
     BackendError, LossReason,
-    backend::{Abandoned, Acquired, Released, Renewed},
+    backend::Renewed,
     lease::{LeaseRef, Mode, Renew},
     slot::{Action, Answer, Call, Confirmation, Event},
 };
 
 use crate::story::{Story, granted};
+
+const EXTENDED: Renewed = Renewed::Extended {
+    wanted: None,
+    token: None,
+    valid_for: None,
+};
 
 impl Story {
     fn release_confirmed(&mut self, lease: LeaseRef) -> &mut Self {
@@ -15,6 +21,21 @@ impl Story {
             lease,
             confirm: true,
         })
+    }
+
+    /// Answers the renewal that must be the only call.
+    fn renewed(&mut self, answer: Result<Renewed, BackendError>) {
+        let (call, what) = self.call();
+        assert!(
+            matches!(&what, Call::Renew(request) if request.is_confirming),
+            "{what:?}"
+        );
+        self.answer(call, Answer::Renew(answer));
+    }
+
+    fn wake(&mut self) {
+        self.now = self.now.max(self.slot.next_wake().unwrap());
+        self.on(Event::Tick);
     }
 
     /// Removes the backend's answers about released leases from the actions.
@@ -32,29 +53,19 @@ impl Story {
 
 #[test]
 fn a_hold_that_is_gone_goes_to_no_local_waiter() {
-    for was_owner in [true, false] {
-        let (mut story, lease) = Story::held(7);
-        story.acquire(Mode::Exclusive, 5_000, Renew::Auto);
-        story.after(10).release_confirmed(lease);
-        let (call, what) = story.call();
-        assert!(matches!(what, Call::Release(request) if request.next.is_some()));
-        let Answer::Acquire(Ok(Acquired::Granted(next))) = granted(9, None) else {
-            unreachable!("it is a grant");
-        };
-        let next = Some(Acquired::Granted(next));
-        story.answer(call, Answer::Release(Ok(Released { was_owner, next })));
-        let confirmed = story.confirmed();
-        let [(of, answer)] = &confirmed[..] else {
-            panic!("one answer was expected, not {confirmed:?}");
-        };
-        assert_eq!(*of, lease);
-        if was_owner {
-            assert!(matches!(answer, Confirmation::Released));
-        } else {
-            assert!(matches!(answer, Confirmation::Lost(LossReason::NotOwner)));
-        }
-        assert_eq!(story.grant().token.get(), 9 * 1024);
-    }
+    let (mut story, lease) = Story::held(7);
+    story.acquire(Mode::Exclusive, 5_000, Renew::Auto);
+    story
+        .after(10)
+        .release_confirmed(lease)
+        .renewed(Ok(Renewed::NotOwner));
+    assert!(matches!(
+        story.confirmed()[..],
+        [(_, Confirmation::Lost(LossReason::NotOwner))]
+    ));
+    let (call, _) = story.call();
+    story.answer(call, granted(9, None));
+    assert_eq!(story.grant().token.get(), 9 * 1024);
 }
 
 #[test]
@@ -75,11 +86,7 @@ fn a_hold_with_other_leases_is_renewed_to_confirm_the_release_of_one() {
         let (call, what) = story.call();
         assert!(matches!(what, Call::Renew(_)), "{what:?}");
         let answer = if is_owner {
-            Renewed::Extended {
-                wanted: None,
-                token: None,
-                valid_for: None,
-            }
+            EXTENDED
         } else {
             Renewed::NotOwner
         };
@@ -95,33 +102,60 @@ fn a_hold_with_other_leases_is_renewed_to_confirm_the_release_of_one() {
 }
 
 #[test]
-fn the_backend_is_asked_again_until_it_has_confirmed_a_release() {
-    let (mut story, lease) = Story::held(7);
-    story.after(10).release_confirmed(lease);
-    let (mut call, _) = story.call();
-    story.answer(call, Answer::Release(Err(BackendError::timeout())));
-    for _ in 0..3 {
-        assert!(matches!(
-            &story.confirmed()[..],
-            [(_, Confirmation::Unknown(_))]
-        ));
-        if let Some(wake) = story.slot.next_wake() {
-            story.now = story.now.max(wake);
-            story.on(Event::Tick);
+fn only_an_answer_about_the_owner_confirms_a_release() {
+    for last in [Some(EXTENDED), Some(Renewed::NotOwner), None] {
+        let (mut story, lease) = Story::held(7);
+        story.after(10).release_confirmed(lease);
+        for _ in 0..3 {
+            story.renewed(Err(BackendError::timeout()));
+            assert!(matches!(
+                story.confirmed()[..],
+                [(_, Confirmation::Unknown(_))]
+            ));
+            story.wake();
         }
-        let what;
-        (call, what) = story.call();
-        assert!(matches!(what, Call::Abandon(_)), "{what:?}");
-        story.answer(call, Answer::Abandon(Err(BackendError::timeout())));
+        match last {
+            Some(answer) => story.renewed(Ok(answer)),
+            None => {
+                story.after(10_000).on(Event::Tick);
+            }
+        }
+        if last == Some(EXTENDED) {
+            // The outcome of the release changes nothing.
+            let (call, _) = story.call();
+            story.answer(call, Answer::Release(Err(BackendError::timeout())));
+        }
+        let confirmed = story.confirmed();
+        assert!(
+            matches!(
+                (&confirmed[..], last),
+                ([(_, Confirmation::Released)], Some(EXTENDED))
+                    | (
+                        [(_, Confirmation::Lost(LossReason::NotOwner))],
+                        Some(Renewed::NotOwner)
+                    )
+                    | ([(_, Confirmation::Lost(LossReason::Expired))], None)
+            ),
+            "{confirmed:?}"
+        );
     }
-    story.confirmed();
-    let wake = story.slot.next_wake().unwrap();
-    story.now = story.now.max(wake);
-    story.on(Event::Tick);
-    (call, _) = story.call();
-    story.answer(call, Answer::Abandon(Ok(Abandoned::Settled)));
-    assert!(matches!(
-        &story.confirmed()[..],
-        [(_, Confirmation::Released)]
-    ));
+}
+
+#[test]
+fn a_release_during_a_renewal_is_confirmed_by_the_next_one_at_once() {
+    let mut story = Story::new(pawl_lock::lease::Order::Fifo);
+    story.acquire(Mode::Shared, 0, Renew::Auto);
+    let (call, _) = story.call();
+    story.answer(call, granted(7, None)).grant();
+    let leases = [(); 2].map(|()| {
+        story.acquire(Mode::Shared, 0, Renew::Auto);
+        story.grant().lease
+    });
+    for lease in leases {
+        story.after(1).release_confirmed(lease);
+    }
+    for lease in leases {
+        story.renewed(Ok(EXTENDED));
+        assert!(matches!(story.confirmed()[..], [(of, Confirmation::Released)] if of == lease));
+    }
 }

@@ -167,7 +167,11 @@ pub async fn calls_tell_the_oldest_waiter(bed: &Bed) {
     let profile = a.profile();
     needs_queue(&profile);
     let key = bed.key();
-    let hold = bed.attempt(&key, &profile);
+    // Without notifications, a sidecar reads a held record once in two thirds of the ttl.
+    let hold = AcquireRequest {
+        ttl: crate::conformance::bed::ttl(PATIENCE),
+        ..bed.attempt(&key, &profile)
+    };
     let granted = a.take(&hold).await;
     assert_eq!(granted.wanted, None);
     let renewed = a.renew(&hold, granted.token).await;

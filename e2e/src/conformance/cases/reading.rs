@@ -94,8 +94,9 @@ pub async fn busy_shows_the_holder(bed: &Bed) {
         (owner("the holder"), Mode::Exclusive)
     );
     assert!(holder.token.is_none_or(|shown| shown == token));
+    assert!(holder.held_for.is_some());
     assert!(
-        busy.retry_in.is_none_or(|retry| retry <= LONG),
+        busy.retry_in.is_some_and(|retry| retry <= LONG),
         "{:?}",
         busy.retry_in
     );

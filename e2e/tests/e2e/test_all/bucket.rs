@@ -131,6 +131,12 @@ async fn servers_that_cannot_keep_locks_are_named() {
         (400, "<Code>ExpiredToken</Code><Token-0>secret-of"),
     );
     for (to_get, to_put, category, says) in [
+        (
+            (404, "<Code>NoSuchKey</Code>"),
+            (412, ""),
+            Category::Config,
+            "(If-Match) holds",
+        ),
         (denied, denied, Category::Config, "get, put and delete"),
         (expired, expired, Category::Config, "expired credentials"),
         (

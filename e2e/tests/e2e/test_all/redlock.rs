@@ -93,6 +93,7 @@ async fn let_go(backend: &Redlock, of: &AcquireRequest, granted: Granted) -> boo
 async fn renew(backend: &Redlock, of: &AcquireRequest, granted: Granted) -> Renewed {
     let renew = RenewRequest {
         is_token_wanted: false,
+        is_confirming: false,
         key: of.key.clone(),
         hold: of.hold,
         mode: of.mode,

@@ -48,7 +48,7 @@ impl Client {
         // The library's message may quote the credentials.
         let objects = self.make((self.config.login)()?).map_err(|_| {
             let message = "the credentials of the bucket cannot be used: gs:// needs the JSON key of a service account as the password, \
-                           az:// the storage account as the username and its key as the password, or AZURE_STORAGE_ACCOUNT_NAME";
+                           az:// the storage account as the username and its key as the password";
             BackendError::refused(Category::Config, message)
         })?;
         *made = Some((files, Arc::clone(&objects)));
@@ -83,7 +83,7 @@ impl Client {
             ..
         } = &self.config;
         let (scheme, bucket) = self.bucket();
-        let transport = Transport::new(Arc::clone(tls), scheme, bucket);
+        let transport = Transport::new(Arc::clone(tls), bucket);
         let once = RetryConfig {
             max_retries: 0,
             ..RetryConfig::default()
@@ -101,14 +101,15 @@ impl Client {
                 Arc::new(builder.with_http_connector(transport).build()?)
             }
             "az" => {
-                let mut builder = login.map_or_else(MicrosoftAzureBuilder::from_env, |login| {
-                    MicrosoftAzureBuilder::new()
+                let endpoint = endpoint.clone().unwrap_or_default();
+                let account = endpoint.split(['/', '.']).nth(2).unwrap_or_default();
+                let mut builder = match login {
+                    None => MicrosoftAzureBuilder::from_env().with_account(account),
+                    Some(login) => MicrosoftAzureBuilder::new()
                         .with_account(login.username)
-                        .with_access_key(login.password.expose())
-                });
-                if let Some(endpoint) = endpoint {
-                    builder = builder.with_endpoint(endpoint.clone());
-                }
+                        .with_access_key(login.password.expose()),
+                };
+                builder = builder.with_endpoint(endpoint);
                 builder = builder.with_container_name(bucket).with_retry(once);
                 Arc::new(builder.with_http_connector(transport).build()?)
             }

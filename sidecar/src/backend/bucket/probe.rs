@@ -14,13 +14,15 @@ impl BucketStore {
     pub(super) async fn findings(&self) -> Result<Vec<Finding>, BackendError> {
         self.must_be_safe().await?;
         let message = "the objects of unused keys stay in the bucket, because the sidecar may not delete them, or because the \
-                       server does not compare versions at a deletion or after one: use a bounded set of keys";
+                       server does not compare versions at a deletion or after one: use a bounded set of keys, and let a lifecycle \
+                       rule expire the objects pulse.* after a day";
         let finding = Finding {
             reason: reasons::SWEEP_FORBIDDEN,
             is_fatal: false,
             message: message.to_owned(),
         };
-        Ok(if self.can_delete().await? {
+        // Locks work without the answer, so the next check asks again after an error.
+        Ok(if self.can_delete().await.unwrap_or(true) {
             Vec::new()
         } else {
             vec![finding]
@@ -34,7 +36,7 @@ impl BucketStore {
             let creates_twice =
                 self.accepts(&path, None).await? && self.accepts(&path, None).await?;
             if !creates_twice && !self.accepts(&path, Some(&stale())).await? {
-                return Ok(());
+                return self.must_accept_updates(&path).await;
             }
             let message = "the bucket's server accepts a write whose condition (If-Match, If-None-Match) does not hold, so a key \
                            could have two holders: use a server with conditional writes";
@@ -42,6 +44,23 @@ impl BucketStore {
                 .with_reason(reasons::VERSION_UNSUPPORTED))
         };
         self.is_safe.get_or_try_init(probe).await.copied()
+    }
+
+    /// An error if a clone of S3 refuses the right version too. No lock could be released there.
+    async fn must_accept_updates(&self, path: &Path) -> Result<(), BackendError> {
+        if self.client.config.endpoint.is_none() {
+            return Ok(());
+        }
+        let version =
+            || async { Ok::<_, BackendError>(self.get(path).await?.map(|stored| stored.version)) };
+        let known = version().await?;
+        // Another sidecar may have written in between.
+        if self.accepts(path, known.as_ref()).await? || version().await? != known {
+            return Ok(());
+        }
+        let message = "the bucket's server refuses a write whose condition (If-Match) holds: use a server with conditional writes";
+        Err(BackendError::refused(Category::Config, message)
+            .with_reason(reasons::VERSION_UNSUPPORTED))
     }
 
     /// Whether the server deletes no other version than the one that is named, and refuses a write on a deleted one.
@@ -69,8 +88,8 @@ impl BucketStore {
                 verdict => verdict,
             }
         };
-        // `object_store` deletes Azure's objects in batches, whose parts get no condition.
-        Ok(self.client.bucket().0 != "az" && *self.can_delete.get_or_try_init(verdict).await?)
+        // `object_store` deletes Azure's objects in batches, whose parts get no condition. Google refuses so many changes of one object.
+        Ok(self.client.bucket().0 == "s3" && *self.can_delete.get_or_try_init(verdict).await?)
     }
 
     async fn accepts(&self, path: &Path, version: Option<&Version>) -> Result<bool, BackendError> {

@@ -4,8 +4,12 @@ use std::{fmt, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use http::{Method, Response};
+use hyper::body::Incoming;
 use hyper_rustls::HttpsConnector;
-use hyper_util::client::legacy::{Client, connect::HttpConnector as Tcp};
+use hyper_util::client::legacy::{
+    self, Client,
+    connect::{HttpConnector as Tcp, capture_connection},
+};
 use object_store::{
     ClientOptions, UpdateVersion,
     client::{
@@ -28,6 +32,8 @@ use crate::backend::{
 /// How long an idle connection is kept. S3 closes one after some seconds, and a write that meets this has an unknown outcome.
 const IDLE: Duration = Duration::from_secs(4);
 
+type Http = Client<HttpsConnector<Tcp>, HttpRequestBody>;
+
 tokio::task_local! {
     /// The version that a deletion compares. `object_store` has no argument for it.
     pub(super) static DELETE_IF: Option<UpdateVersion>;
@@ -35,18 +41,16 @@ tokio::task_local! {
 
 #[derive(Clone)]
 pub(super) struct Transport {
-    pool: Arc<Pool<Client<HttpsConnector<Tcp>, HttpRequestBody>>>,
+    pool: Arc<Pool<Http>>,
     tls: Source<Arc<rustls::ClientConfig>>,
-    is_google: bool,
     bucket: String,
 }
 
 impl Transport {
-    pub(super) fn new(tls: Source<Arc<rustls::ClientConfig>>, scheme: &str, bucket: &str) -> Self {
+    pub(super) fn new(tls: Source<Arc<rustls::ClientConfig>>, bucket: &str) -> Self {
         Self {
             pool: Arc::new(Pool::new()),
             tls,
-            is_google: scheme == "gs",
             bucket: bucket.to_owned(),
         }
     }
@@ -55,21 +59,16 @@ impl Transport {
         if request.method() == Method::DELETE
             && let Ok(Some(known)) = DELETE_IF.try_with(Clone::clone)
         {
-            let (name, value) = if self.is_google {
-                ("x-goog-if-generation-match", known.version)
-            } else {
-                ("if-match", known.e_tag)
-            };
-            let value = value.and_then(|value| value.parse().ok());
+            let value = known.e_tag.and_then(|value| value.parse().ok());
             let missing = || BackendError::refused(Category::Config, "an object has no version");
             request
                 .headers_mut()
-                .insert(name, value.ok_or_else(missing)?);
+                .insert(http::header::IF_MATCH, value.ok_or_else(missing)?);
         }
         let (uri, bucket) = (request.uri(), &self.bucket);
         let host = uri.authority().map_or("", |host| host.as_str());
-        let server = if host.starts_with(bucket) || uri.path().replace("%2D", "-").contains(bucket)
-        {
+        let is_bucket = host.starts_with(bucket) || uri.path().replace("%2D", "-").contains(bucket);
+        let server = if is_bucket {
             format!("the bucket {bucket} at {host}")
         } else {
             format!("{host}, which is asked for the pod's identity (or set credentialsSecretRef),")
@@ -79,15 +78,30 @@ impl Transport {
             .pool
             .get(make)
             .await?
-            .exchange(|client| client.request(request))
+            .exchange(|client| request_on(client, request))
             .await;
         let answer = answer.map_err(|error| pool::unanswered(&server, &*error, tls_explanation))?;
-        refusal(&server, &answer).map_or(Ok(answer), Err)
+        refusal(&server, is_bucket, &answer).map_or(Ok(answer), Err)
     }
 }
 
+async fn request_on(
+    client: Http,
+    mut request: HttpRequest,
+) -> Result<Response<Incoming>, legacy::Error> {
+    let written_on = (request.method() == Method::PUT).then(|| capture_connection(&mut request));
+    let answer = client.request(request).await?;
+    // MinIO closes the connection after a refused write, and does not announce that.
+    if let Some(refused_on) = written_on.filter(|_| !answer.status().is_success())
+        && let Some(connection) = &*refused_on.connection_metadata()
+    {
+        connection.poison();
+    }
+    Ok(answer)
+}
+
 /// The error for an answer that is neither a success nor a condition that does not hold.
-fn refusal(server: &str, answer: &Response<Bytes>) -> Option<BackendError> {
+fn refusal(server: &str, is_bucket: bool, answer: &Response<Bytes>) -> Option<BackendError> {
     let (status, body) = (
         answer.status().as_u16(),
         String::from_utf8_lossy(answer.body()),
@@ -122,6 +136,10 @@ fn refusal(server: &str, answer: &Response<Bytes>) -> Option<BackendError> {
                 message("cannot serve now"),
             ));
         }
+        _ if !is_bucket => (
+            reasons::AUTH_FAILED,
+            "refuses it: check the role of the service account",
+        ),
         (_, "NoSuchBucket" | "ContainerNotFound") => (
             reasons::SCHEMA_MISSING,
             "does not exist: create it, or correct url",

@@ -29,7 +29,7 @@ pub(super) struct Base {
 }
 
 #[derive(Clone, Copy, Default, Debug, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase")]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
 struct Form {
     cluster: u64,
     floor: u64,
@@ -50,8 +50,8 @@ impl Base {
         RangeRequest::of(name::range(self.own.clone()))
     }
 
-    /// The state that a [`Self::read`] answered. A value that is not Pawl's counts as none.
-    pub(super) fn of(&self, kvs: Vec<KeyValue>) -> Self {
+    /// The state that a [`Self::read`] answered. A value that is not Pawl's is an error, because it may hide a floor.
+    pub(super) fn of(&self, kvs: Vec<KeyValue>) -> serde_json::Result<Self> {
         let mut base = Self {
             revision: 0,
             form: Form::default(),
@@ -61,12 +61,12 @@ impl Base {
         for kv in kvs {
             if kv.key == base.key() {
                 base.revision = kv.mod_revision;
-                base.form = serde_json::from_slice(&kv.value).unwrap_or_default();
+                base.form = serde_json::from_slice(&kv.value)?;
             } else {
                 base.is_quiet = true;
             }
         }
-        base
+        Ok(base)
     }
 
     /// Whether the scope was written to this cluster.

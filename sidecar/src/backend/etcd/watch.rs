@@ -116,6 +116,8 @@ impl EtcdStore {
                     if change.canceled && watches.is_wanted(change.watch_id) {
                         // The server may have refused the login that the stream began with.
                         if change.created {
+                            // One of them may be logging in, and is not polled meanwhile.
+                            reads.clear();
                             self.connections.log_in_again(link, token).await?;
                         }
                         let message = format!("etcd ended the watch: {}", change.cancel_reason);

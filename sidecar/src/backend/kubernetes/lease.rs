@@ -38,9 +38,9 @@ impl Leases {
         format!("pawl.{}.{}", self.policy, name.short(&self.scope))
     }
 
-    /// Selects all of them by a label.
+    /// The query that selects all of them.
     pub(super) fn selector(&self) -> String {
-        format!("{SCOPE}={}", hash(self.scope.as_str()))
+        format!("labelSelector={SCOPE}%3D{}", hash(self.scope.as_str()))
     }
 
     /// The record in a Lease, and its name.

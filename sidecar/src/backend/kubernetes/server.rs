@@ -38,6 +38,13 @@ impl KubernetesStore {
         self.pool.get(make).await
     }
 
+    pub(super) fn url(&self, path: &str) -> String {
+        format!(
+            "/apis/coordination.k8s.io/v1/namespaces/{}/leases{path}",
+            self.config.namespace
+        )
+    }
+
     /// Sends a request; `path` follows that of the namespace's Leases. Answers `None` if the object is missing or has another version.
     pub(super) async fn send<T: DeserializeOwned>(
         &self,
@@ -48,7 +55,7 @@ impl KubernetesStore {
         let (budget, clock) = (&self.config.budget, &self.config.clock);
         budget.may_send(clock.now(), URGENT_WAIT)?;
         let namespace = self.config.namespace.as_str();
-        let leases = format!("/apis/coordination.k8s.io/v1/namespaces/{namespace}/leases{path}");
+        let leases = self.url(path);
         let (method, url) = match operation {
             Operation::Get | Operation::List | Operation::Watch => (Method::GET, leases),
             // A write never takes effect later than this after its arrival.
@@ -87,23 +94,24 @@ impl KubernetesStore {
         }
     }
 
-    /// A page of the records with a label.
+    /// A page of the records that a query selects, and the version of the list.
     pub(super) async fn page(
         &self,
-        selector: &str,
+        query: &str,
         from: Option<String>,
-    ) -> Result<Page, BackendError> {
-        let (selector, from) = (selector.replace('=', "%3D"), from.unwrap_or_default());
-        let path = format!("?labelSelector={selector}&limit=200&continue={from}");
+    ) -> Result<(Page, String), BackendError> {
+        let from = from.unwrap_or_default();
+        let path = format!("?{query}&limit=200&continue={from}");
         let list: Option<List<Lease>> = self.send(Operation::List, &path, None).await?;
         let List { items, metadata } = list.unwrap_or_default();
         let records = items
             .into_iter()
             .filter_map(|lease| self.leases.named(lease));
-        Ok(Page {
+        let page = Page {
             records: records.collect(),
             next: metadata.continue_.filter(|next| !next.is_empty()),
-        })
+        };
+        Ok((page, metadata.resource_version.unwrap_or_default()))
     }
 }
 

@@ -14,7 +14,7 @@ use futures::{
     stream::FuturesUnordered,
 };
 use k8s_openapi::api::coordination::v1::Lease;
-use kube::api::{Api, WatchEvent, WatchParams};
+use kube::api::WatchEvent;
 use pawl_lock::{BackendError, Instant, backend::Category, record::pulse::PulseId};
 use tokio::time::sleep;
 
@@ -68,16 +68,14 @@ impl KubernetesStore {
 
     /// Watches a record, or the scope. Does not end.
     async fn follow(&self, cache: &Cache, name: Option<Name>) {
-        let params = match &name {
-            Some(name) => {
-                WatchParams::default().fields(&format!("metadata.name={}", self.leases.name(name)))
-            }
-            None => WatchParams::default().labels(&self.leases.selector()),
+        let query = match &name {
+            Some(name) => format!("fieldSelector=metadata.name%3D{}", self.leases.name(name)),
+            None => self.leases.selector(),
         };
         let watch = async {
             let mut failures = 0;
             loop {
-                let ended = self.watch_once(cache, &params, &mut failures).await;
+                let ended = self.watch_once(cache, &query, &mut failures).await;
                 watches::pause(&mut failures, ended).await;
             }
         };
@@ -87,20 +85,43 @@ impl KubernetesStore {
         }
     }
 
-    /// A watch without a version begins with the present state, so it misses only deletions.
+    /// Reports the records that a query selects. Returns the version of their list.
+    async fn report_all(&self, cache: &Cache, query: &str) -> Result<String, BackendError> {
+        let mut from = None;
+        loop {
+            let (page, version) = self.page(query, from).await?;
+            for (name, stored) in page.records {
+                cache.changed(&name, Some(stored), self.wall());
+            }
+            from = page.next;
+            if from.is_none() {
+                return Ok(version);
+            }
+        }
+    }
+
+    /// Reports the present state, and then its changes. So only deletions can be missed between two watches.
     async fn watch_once(
         &self,
         cache: &Cache,
-        params: &WatchParams,
+        query: &str,
         failures: &mut u32,
     ) -> Result<(), BackendError> {
         self.admit().await?;
+        let version = self.report_all(cache, query).await?;
+        if *failures > 0 {
+            cache.resync();
+        }
         let mut pooled = self.client().await?;
         pooled.is_well = true;
-        let leases: Api<Lease> =
-            Api::namespaced(pooled.client.clone(), self.config.namespace.as_str());
+        let url = self.url(&format!(
+            "?watch=true&{query}&resourceVersion={version}&timeoutSeconds=290"
+        ));
+        let request = http::Request::get(url)
+            .body(Vec::new())
+            .map_err(errors::not_a_request)?;
         let report = async {
-            let mut events = pin!(leases.watch(params, "").await?);
+            let mut events = pin!(pooled.client.request_events::<Lease>(request).await?);
             while let Some(event) = events.try_next().await? {
                 let (lease, exists) = match event {
                     WatchEvent::Added(lease) | WatchEvent::Modified(lease) => (lease, true),
@@ -135,15 +156,9 @@ impl KubernetesStore {
             pulses.retain(|(id, _)| !due.contains_key(id));
             for (id, ttl) in pulses {
                 due.insert(id, now.saturating_add(ttl / 5 * 2));
-                let mut from = Some(String::new());
-                while from.is_some() {
-                    // After an error the renewals read their records.
-                    let page = self.page(&pulse_label(id), from).await.unwrap_or_default();
-                    for (name, stored) in page.records {
-                        cache.changed(&name, Some(stored), self.wall());
-                    }
-                    from = page.next;
-                }
+                // After an error the renewals read their records.
+                let query = format!("labelSelector={}", pulse_label(id));
+                drop(self.report_all(cache, &query).await);
             }
             sleep(Duration::from_millis(250)).await;
         }

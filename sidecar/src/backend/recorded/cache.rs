@@ -50,6 +50,8 @@ struct State {
     locks: HashMap<Key, Lock>,
     pulses: Pulses,
     watches: Watches,
+    /// How many records were in use when room was last made.
+    in_use: usize,
     /// The number of the last session.
     sessions: u64,
 }
@@ -80,10 +82,13 @@ struct OwnClaim {
     part: Part,
     /// [`Record::revision`] when it was last confirmed; 0 while the first call is under way.
     revision: u64,
-    /// When a hold that a pulse extends is released, because nobody renews it any more.
+    /// When it is given up, because the slot makes no more calls for it.
     until: Instant,
     /// The longest ttl that was asked for.
     ttl: Duration,
+    lock_delay: Duration,
+    /// Whether it must be removed from the record, because it may not expire by itself.
+    may_have_pulse: bool,
 }
 
 enum Part {
@@ -204,6 +209,11 @@ impl Cache {
         state.watches.begin_anew();
         drop(state);
         self.watches.notify_one();
+        self.resync();
+    }
+
+    /// Has every slot ask again, because a change may have been missed.
+    pub(crate) fn resync(&self) {
         self.sink.send(BackendEvent::Resync);
     }
 
@@ -213,7 +223,7 @@ impl Cache {
         state.make_room(&request.key);
         let lock = state.locks.entry(request.key.clone()).or_default();
         if request.place.is_some() && lock.own(request.hold).is_none() {
-            lock.own.push(OwnClaim::place(request, 0));
+            lock.own.push(OwnClaim::place(request, 0, self.clock.now()));
         }
     }
 
@@ -234,7 +244,9 @@ impl Cache {
             id: request.hold,
             part: Part::Hold { mode, session },
             revision,
-            until: NEVER,
+            until: self.clock.now().saturating_add(request.ttl.as_duration()),
+            may_have_pulse: false,
+            lock_delay: request.lock_delay,
             ttl: request.ttl.as_duration(),
         });
         state.sessions = state.sessions.max(session);
@@ -248,7 +260,8 @@ impl Cache {
         let lock = state.locks.entry(request.key.clone()).or_default();
         lock.take(request.hold);
         if request.place.is_some() {
-            lock.own.push(OwnClaim::place(request, revision));
+            lock.own
+                .push(OwnClaim::place(request, revision, self.clock.now()));
         }
         self.plan(&mut state, &request.key);
     }
@@ -263,17 +276,18 @@ impl Cache {
         self.plan(&mut state, key);
     }
 
-    /// Notes that a hold is about to be released. It stays known until that is confirmed, because a pulse may extend it.
+    /// Notes that a hold is lost or about to be released. It stays known until its claim is removed, because a pulse may extend it.
     pub(super) fn releases(&self, key: &Key, hold: HoldId) {
         self.change_own(key, hold, |own| own.part = Part::Released);
     }
 
-    /// Notes that a pulse may extend a hold from now on. The hold is released when it was not renewed for its ttl.
+    /// Notes that a pulse may extend a hold from now on. The hold is released when it was not renewed for its ttl and its lock delay.
     pub(super) fn renews(&self, key: &Key, hold: HoldId, ttl: Duration) {
         let now = self.clock.now();
         self.change_own(key, hold, |own| {
             own.ttl = own.ttl.max(ttl);
-            own.until = now.saturating_add(own.ttl);
+            own.until = now.saturating_add(own.ttl + own.lock_delay);
+            own.may_have_pulse = true;
         });
     }
 
@@ -289,13 +303,13 @@ impl Cache {
         }
     }
 
-    /// The holds that a pulse extends and nobody renews any more.
-    pub(super) fn overdue(&self) -> Vec<(Key, HoldId)> {
+    /// The claims that get no calls any more, and whether a pulse may extend each.
+    pub(super) fn overdue(&self) -> Vec<(Key, HoldId, bool)> {
         let now = self.clock.now();
         let state = self.state();
         let all = state.locks.iter().flat_map(|(key, lock)| {
             let overdue = lock.own.iter().filter(|own| own.until <= now);
-            overdue.map(|own| (key.clone(), own.id))
+            overdue.map(|own| (key.clone(), own.id, own.may_have_pulse))
         });
         let mut all: Vec<_> = all.collect();
         all.sort_unstable();
@@ -308,6 +322,7 @@ impl Cache {
         let lock = state.locks.get(&request.key)?;
         let claim = lock.latest.as_ref()?.record.claim(request.hold)?;
         let is_same = !request.is_token_wanted
+            && !request.is_confirming
             && claim.ttl >= request.ttl.as_duration()
             && claim.owner == request.owner;
         let pulse = state.pulses.state(claim.pulse?.id);
@@ -372,7 +387,8 @@ impl Cache {
     pub(super) fn watch_pulse(&self, id: PulseId) {
         let now = self.clock.now();
         let mut state = self.state();
-        let until = now.saturating_add(UNUSED);
+        // Longer than the pause between two looks of a waiter.
+        let until = now.saturating_add(UNUSED * 3);
         if state.watches.want(&Name::Pulse(id), now, until) {
             self.watches.notify_one();
         }

@@ -38,13 +38,14 @@ impl<S: Store> Recorded<S> {
                 });
             }
             // The record refers to a pulse that beats. If this one ended, the next call begins another.
-            if self.beat(ttl).await?.is_none() {
+            if !request.is_confirming && self.beat(ttl).await?.is_none() {
                 self.beat(ttl).await?;
             }
         }
         let (renewed, revision) = self.change(key, |draft| draft.renew(request)).await?;
         match renewed {
-            Renewed::NotOwner => self.cache.leaves(key, hold),
+            Renewed::NotOwner if S::IS_LOCAL => self.cache.leaves(key, hold),
+            Renewed::NotOwner => self.cache.releases(key, hold),
             Renewed::Extended { .. } => self.cache.renewed(key, hold, revision),
         }
         Ok(renewed)
@@ -55,7 +56,7 @@ impl<S: Store> Recorded<S> {
     async fn read_if_old(&self, request: &RenewRequest) -> Result<(), BackendError> {
         let since = self.now().saturating_sub(request.ttl.as_duration() / 5 * 3);
         if !self.cache.was_shown(&request.key, since) {
-            let _turn = self.calls.acquire().await;
+            let _turn = self.turn().await;
             self.read(&request.key, &Name::Lock(request.key.clone()))
                 .await?;
         }

@@ -37,11 +37,12 @@ impl<S: Store> Recorded<S> {
     /// Sweeps, unless another sidecar did so a short while ago.
     async fn sweep_if_due(&self) -> Result<(), BackendError> {
         let last = self.store.read(&Name::Sweep).await?;
-        let sweep = last
-            .as_ref()
-            .and_then(|last| Sweep::parse(&last.value).ok());
-        if sweep.is_some_and(|last| !self.is_older(last.written_ms, self.store.unused_after() / 2))
-        {
+        // A record that cannot be read is left alone.
+        let is_due = |last: &Stored| {
+            Sweep::parse(&last.value)
+                .is_ok_and(|last| self.is_older(last.written_ms, self.store.unused_after() / 2))
+        };
+        if !last.as_ref().is_none_or(is_due) {
             return Ok(());
         }
         let floor = self.store.floor().await?;

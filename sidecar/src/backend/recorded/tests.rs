@@ -32,6 +32,7 @@ use world::{Flaw, Process, Versions, World, between, chance, millis, seed};
 
 mod costs;
 mod sidecar;
+mod stories;
 mod world;
 
 /// When an application relied on a lease, in true time.

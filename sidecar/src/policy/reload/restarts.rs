@@ -36,15 +36,35 @@ impl Restarts {
             return;
         };
         self.last = Some(started);
-        let boot = engine.clock().boot();
-        let moved = boot.max(self.boot).saturating_since(boot.min(self.boot));
-        if moved > TOLERANCE {
+        let Some(since) = self.instant(engine.clock(), started) else {
             tracing::warn!(%started, "the application was restarted, but the clock of this machine was set: its leases end as idle ones");
             return;
-        }
-        let since_boot = started.saturating_since(boot).saturating_sub(TOLERANCE);
-        let since_boot = u64::try_from(since_boot.as_nanos()).unwrap_or(u64::MAX);
+        };
         tracing::info!(%started, "the application was restarted: leases of its earlier processes end after their ttl");
-        engine.owners_began(Instant::from_nanos(since_boot));
+        engine.owners_began(since);
+    }
+
+    /// The instant of a past time of the wall clock, or a little earlier.
+    fn instant(&self, clock: &Clock, started: Wall) -> Option<Instant> {
+        let boot = clock.boot();
+        let moved = boot.max(self.boot).saturating_since(boot.min(self.boot));
+        let since_boot = started.saturating_since(boot).saturating_sub(TOLERANCE);
+        let instant = Instant::default().saturating_add(since_boot);
+        (moved <= TOLERANCE && instant <= clock.now()).then_some(instant)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_restart_counts_neither_in_the_future_nor_after_the_clock_was_set() {
+        let (clock, second) = (Clock::manual().0, Duration::from_secs(1));
+        let mut restarts = Restarts::new(&clock);
+        assert!(restarts.instant(&clock, clock.wall()).is_some());
+        assert_eq!(restarts.instant(&clock, clock.wall().plus(second)), None);
+        restarts.boot = restarts.boot.minus(second);
+        assert_eq!(restarts.instant(&clock, clock.wall()), None);
     }
 }

@@ -176,6 +176,7 @@ impl Sidecar {
     ) -> Result<Renewed, BackendError> {
         let request = RenewRequest {
             is_token_wanted: false,
+            is_confirming: false,
             key: of.key.clone(),
             hold: of.hold,
             mode: of.mode,

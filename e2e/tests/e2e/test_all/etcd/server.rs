@@ -89,9 +89,9 @@ async fn a_replaced_cluster_grants_nothing_for_the_longest_ttl() {
     assert!(next.token > granted.token);
 }
 
-/// A cluster without space grants and renews nothing. Holds are released, also if others wait for them.
+/// A cluster without space grants and renews nothing. A record stays, because its deletion would lose its token.
 #[tokio::test]
-async fn a_cluster_without_space_still_releases() {
+async fn a_cluster_without_space_changes_no_record() {
     let server = server(&["--quota-backend-bytes=200000"]);
     let (a, b) = (Sidecar::at(server.url()), Sidecar::at(server.url()));
     let hold = attempt(60);
@@ -120,13 +120,9 @@ async fn a_cluster_without_space_still_releases() {
         (error.category(), error.outcome()),
         (Category::Full, Outcome::NotApplied)
     );
-    a.let_go(&hold, granted).await;
-    assert!(
-        a.backend
-            .inspect(&hold.key)
-            .await
-            .unwrap()
-            .holders
-            .is_empty()
-    );
+    a.backend
+        .release(&super::bench::release(&hold, granted))
+        .await
+        .unwrap_err();
+    assert_eq!(a.backend.inspect(&hold.key).await.unwrap().holders.len(), 1);
 }

@@ -208,6 +208,7 @@ impl Sidecar {
 pub(crate) fn renewal(request: &AcquireRequest, token: BackendToken) -> RenewRequest {
     RenewRequest {
         is_token_wanted: false,
+        is_confirming: false,
         key: request.key.clone(),
         hold: request.hold,
         mode: request.mode,

@@ -182,6 +182,7 @@ pub(crate) fn waiting(name: &str) -> AcquireRequest {
 pub(crate) fn renewal(request: &AcquireRequest, granted: Granted) -> RenewRequest {
     RenewRequest {
         is_token_wanted: false,
+        is_confirming: false,
         key: request.key.clone(),
         hold: request.hold,
         mode: request.mode,

@@ -112,6 +112,7 @@ pub(crate) fn attempt_for(ttl: Duration) -> AcquireRequest {
 pub(crate) fn renewal(of: &AcquireRequest, granted: Granted) -> RenewRequest {
     RenewRequest {
         is_token_wanted: false,
+        is_confirming: false,
         key: of.key.clone(),
         hold: of.hold,
         mode: of.mode,

@@ -66,6 +66,7 @@ async fn a_hold_outlives_silent_connections() {
     sleep(ttl / 3).await;
     let request = RenewRequest {
         is_token_wanted: false,
+        is_confirming: false,
         key: hold.key.clone(),
         hold: hold.hold,
         mode: hold.mode,

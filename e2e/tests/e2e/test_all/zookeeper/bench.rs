@@ -118,6 +118,7 @@ impl Sidecar {
     pub(crate) async fn renewed(&self, request: &AcquireRequest, granted: &Granted) -> Renewed {
         let renewal = RenewRequest {
             is_token_wanted: false,
+            is_confirming: false,
             key: request.key.clone(),
             hold: request.hold,
             mode: request.mode,

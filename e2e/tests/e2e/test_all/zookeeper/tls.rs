@@ -7,7 +7,7 @@ use pawl_sidecar::backend::zookeeper::ZookeeperConfig;
 use tokio::time::{Instant, sleep};
 
 use crate::test_all::zookeeper::{
-    bench::{PATIENCE, Sidecar, TICK, TTL, attempt, scope},
+    bench::{PATIENCE, Sidecar, TICK, attempt, scope},
     fixture::config,
 };
 

@@ -3,10 +3,10 @@
 use pawl_lock::{
     BackendToken, HoldId, Instant, Key,
     backend::{AcquireRequest, BackendEvent, Granted},
-    record::{Draft, Version},
+    record::{Claim, Draft, Version},
 };
 
-use super::{Lock, Moment, NEVER, Name, OwnClaim, Part, Snapshot, State};
+use super::{Lock, Moment, Name, OwnClaim, Part, Snapshot, State};
 
 /// How many records are remembered that this process has no part in.
 const MAX_IDLE: usize = 2_000;
@@ -22,16 +22,17 @@ impl State {
 
     /// Makes room for the record of a key: forgets the older half of those that this process has no part in, if there are too many.
     pub(super) fn make_room(&mut self, key: &Key) {
-        if self.locks.len() < MAX_IDLE || self.locks.contains_key(key) {
+        if self.locks.len() < self.in_use + MAX_IDLE || self.locks.contains_key(key) {
             return;
         }
         let idle = self.locks.values().filter(|lock| lock.own.is_empty());
         let mut shown: Vec<Instant> = idle.map(|lock| lock.shown).collect();
-        if shown.len() < MAX_IDLE {
+        self.in_use = self.locks.len() - shown.len();
+        if shown.len() <= MAX_IDLE / 2 {
             return;
         }
         shown.sort_unstable();
-        let middle = shown[MAX_IDLE / 2];
+        let middle = shown[shown.len() / 2];
         self.locks
             .retain(|_, lock| !lock.own.is_empty() || lock.shown > middle);
     }
@@ -65,7 +66,9 @@ impl State {
             let claim = draft.record.claim(own.id);
             match &own.part {
                 Part::Place(request) => {
-                    let given = claim.filter(|claim| claim.is_held() && own.revision > 0);
+                    // A late event may show a grant that had expired when the last request was answered.
+                    let is_new = |claim: &Claim| own.revision > 0 && claim.revision > own.revision;
+                    let given = claim.filter(|claim| claim.is_held() && is_new(claim));
                     let token = given.and_then(|claim| BackendToken::try_new(claim.token).ok());
                     if let (Some(claim), Some(token)) = (given, token) {
                         // From now on it is a hold, for which waiters and a loss are reported.
@@ -137,13 +140,17 @@ impl Lock {
 }
 
 impl OwnClaim {
-    pub(super) fn place(request: &AcquireRequest, revision: u64) -> Self {
+    pub(super) fn place(request: &AcquireRequest, revision: u64, now: Instant) -> Self {
+        let ttl = request.ttl.as_duration();
+        let keep = request.place.map(|place| place.keep).unwrap_or_default();
         Self {
             id: request.hold,
             part: Part::Place(Box::new(request.clone())),
             revision,
-            until: NEVER,
-            ttl: request.ttl.as_duration(),
+            until: now.saturating_add(keep + ttl),
+            may_have_pulse: false,
+            lock_delay: request.lock_delay,
+            ttl,
         }
     }
 

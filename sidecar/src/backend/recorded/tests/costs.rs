@@ -1,10 +1,6 @@
 //! The load on the store, counted in worlds without faults.
 
-use pawl_lock::{
-    HoldId,
-    backend::{AcquireRequest, Place},
-    record::MAX_CLAIMS,
-};
+use pawl_lock::record::MAX_CLAIMS;
 
 use super::*;
 use crate::backend::{RECORD_FULL, bucket, recorded::store};
@@ -37,7 +33,7 @@ fn ask(sidecar: &Sidecar, key: &Key) -> oneshot::Receiver<Option<pawl_lock::leas
     answered
 }
 
-fn calm(pace: Duration) -> Arc<World> {
+pub(super) fn calm(pace: Duration) -> Arc<World> {
     let world = World::new(Versions::Global, Flaw::None, false);
     *world.pace.lock() = pace;
     world
@@ -106,21 +102,7 @@ mod test_all {
             Process::new(&calm(Duration::ZERO), 1).clock(),
         );
         let backend = backend.connect(&crate::backend::Scope::with_prefix("s").unwrap());
-        let waiter = || AcquireRequest {
-            key: Key::try_new("a").unwrap(),
-            hold: HoldId::from_bits(rand::random()),
-            mode: Mode::Exclusive,
-            ttl: Ttl::MAX,
-            order: Order::Fifo,
-            place: Some(Place {
-                age: Duration::ZERO,
-                keep: millis(3_000),
-                request: 0,
-            }),
-            lock_delay: Duration::ZERO,
-            owner: Owner::try_new("app").unwrap(),
-            may_idle: false,
-        };
+        let waiter = || stories::waiter(Ttl::MAX.as_duration(), millis(3_000));
         for _ in 0..MAX_CLAIMS {
             backend.acquire(&waiter()).await.unwrap();
         }

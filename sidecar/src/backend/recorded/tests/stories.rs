@@ -1,0 +1,189 @@
+//! Orders of events that random worlds reach too rarely.
+
+use pawl_lock::{
+    Backend as _, BackendToken, HoldId,
+    backend::{
+        AcquireRequest, Acquired, BackendEvent, Events, Place, ReleaseRequest, RenewRequest,
+    },
+};
+
+use super::{costs::calm, world::Wire, *};
+use crate::backend::recorded::{
+    Recorded,
+    store::{Name, PACE, Store as _},
+};
+
+#[derive(Default)]
+struct Heard(Mutex<Vec<BackendEvent>>);
+
+impl Events for Heard {
+    fn notify(&self, event: BackendEvent) {
+        self.0.lock().push(event);
+    }
+}
+
+fn backends<const N: usize>() -> [Arc<Recorded<Wire>>; N] {
+    let world = calm(PACE);
+    std::array::from_fn(|number| {
+        let (world, process) = (Arc::clone(&world), Process::new(&world, number + 1));
+        let clock = process.clock();
+        Arc::new(Recorded::new(Wire { world, process }, clock))
+    })
+}
+
+/// Runs the background work until the result is dropped.
+fn run(backend: &Arc<Recorded<Wire>>, heard: Arc<Heard>) -> JoinSet<()> {
+    JoinSet::from_iter([Arc::clone(backend).run(heard)])
+}
+
+pub(super) fn waiter(ttl: Duration, keep: Duration) -> AcquireRequest {
+    AcquireRequest {
+        key: Key::try_new("a").unwrap(),
+        hold: HoldId::from_bits(rand::random()),
+        mode: Mode::Exclusive,
+        ttl: Ttl::try_new(ttl).unwrap(),
+        order: Order::Fifo,
+        place: Some(Place {
+            age: Duration::ZERO,
+            keep,
+            request: 0,
+        }),
+        lock_delay: Duration::ZERO,
+        owner: Owner::try_new("app").unwrap(),
+        may_idle: false,
+    }
+}
+
+fn short() -> AcquireRequest {
+    waiter(millis(1_000), Duration::from_mins(4))
+}
+
+impl Recorded<Wire> {
+    async fn gets(&self, request: &AcquireRequest) -> bool {
+        matches!(self.acquire(request).await.unwrap(), Acquired::Granted(_))
+    }
+
+    async fn time_to_get(&self, request: &AcquireRequest) -> Duration {
+        let start = Instant::now();
+        while !self.gets(request).await && start.elapsed() < Duration::from_mins(1) {
+            sleep(millis(100)).await;
+        }
+        start.elapsed()
+    }
+
+    async fn extend(&self, request: &AcquireRequest) {
+        let AcquireRequest {
+            key,
+            hold,
+            mode,
+            ttl,
+            owner,
+            ..
+        } = request.clone();
+        let request = RenewRequest {
+            key,
+            hold,
+            mode,
+            ttl,
+            owner,
+            token: BackendToken::MAX,
+            is_token_wanted: false,
+            is_confirming: false,
+        };
+        self.renew(&request).await.unwrap();
+    }
+
+    async fn let_go(&self, request: &AcquireRequest) {
+        let AcquireRequest {
+            key, hold, mode, ..
+        } = request.clone();
+        self.release(&ReleaseRequest {
+            key,
+            hold,
+            mode,
+            token: BackendToken::MAX,
+            next: None,
+        })
+        .await
+        .unwrap();
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_late_event_grants_nothing_that_has_expired() {
+    let [a, b] = backends();
+    let (first, waiting, heard) = (short(), short(), Arc::<Heard>::default());
+    let name = Name::Lock(first.key.clone());
+    assert!(a.gets(&first).await && !b.gets(&waiting).await);
+    a.let_go(&first).await;
+    let given = a.store.read(&name).await.unwrap();
+    a.time_to_get(&short()).await;
+    assert!(!b.gets(&waiting).await);
+    let _running = run(&b, Arc::clone(&heard));
+    b.cache.forget();
+    b.cache.changed(&name, given, b.store.wall());
+    let events = heard.0.lock();
+    assert!(
+        !events
+            .iter()
+            .any(|event| matches!(event, BackendEvent::Granted { .. })),
+        "{events:?}"
+    );
+}
+
+#[tokio::test(start_paused = true)]
+async fn each_dead_waiter_delays_the_others_for_a_ttl() {
+    let [a, dead] = backends();
+    let first = short();
+    assert!(a.gets(&first).await);
+    for _ in 0..3 {
+        assert!(!dead.gets(&short()).await);
+    }
+    a.let_go(&first).await;
+    assert!(a.time_to_get(&short()).await < millis(4_000));
+}
+
+/// The pulse goes on, because another hold is renewed.
+#[tokio::test(start_paused = true)]
+async fn a_hold_whose_release_is_lost_ends_after_its_ttl_and_its_lock_delay() {
+    let [a, b] = backends();
+    let _running = run(&a, Arc::default());
+    let delayed = || AcquireRequest {
+        lock_delay: millis(5_000),
+        ..short()
+    };
+    let (lost, kept) = (
+        delayed(),
+        AcquireRequest {
+            key: Key::try_new("b").unwrap(),
+            ..short()
+        },
+    );
+    assert!(a.gets(&lost).await && a.gets(&kept).await);
+    a.extend(&lost).await;
+    a.store.process.cut_off(millis(50));
+    timeout(millis(100), a.let_go(&lost)).await.unwrap_err();
+    let _renewing: JoinSet<()> = JoinSet::from_iter([async move {
+        loop {
+            a.extend(&kept).await;
+            sleep(millis(300)).await;
+        }
+    }]);
+    let waited = b.time_to_get(&delayed()).await;
+    assert!(
+        (millis(5_800)..millis(7_000)).contains(&waited),
+        "{waited:?}"
+    );
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_attempt_without_an_answer_is_forgotten() {
+    let [a] = backends();
+    a.store.process.cut_off(millis(50));
+    timeout(millis(100), a.gets(&short())).await.unwrap_err();
+    sleep(Duration::from_mins(5)).await;
+    assert_eq!(a.cache.overdue().len(), 1);
+    let _running = run(&a, Arc::default());
+    sleep(millis(1_000)).await;
+    assert_eq!(a.cache.overdue(), []);
+}
