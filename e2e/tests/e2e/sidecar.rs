@@ -5,4 +5,5 @@ mod faults;
 mod pressure;
 mod readme;
 mod refusals;
+mod tls;
 mod together;

@@ -151,7 +151,7 @@ impl<S: Store> Recorded<S> {
                         lock: Some(&record),
                     };
                     // From now on the write may take effect, whatever is answered.
-                    self.cache.writes(key);
+                    self.cache.invalidate(key);
                     match self.store.write(put).await? {
                         Written::Done(version) => {
                             let revision = record.revision;

@@ -8,6 +8,7 @@
 use std::{collections::HashMap, sync::Arc, time::Duration};
 
 use futures::{StreamExt as _, stream::FuturesUnordered};
+use parking_lot::Mutex;
 use pawl_kit::clock::Clock;
 use pawl_lock::{
     BackendError,
@@ -69,6 +70,8 @@ pub type Zookeeper = Recorded<ZookeeperStore>;
 /// The records of one scope in an ensemble.
 pub struct ZookeeperStore {
     links: Links<Ensemble>,
+    /// The records that are watched on the connection in use, by their paths.
+    watched: Mutex<HashMap<String, Name>>,
 }
 
 impl Zookeeper {
@@ -86,7 +89,8 @@ impl Zookeeper {
             .replace('@', "%40");
         let (root, clock) = (format!("{}/{scope}", config.chroot), config.clock.clone());
         let links = Links::new(Ensemble { config, root });
-        Self::new(ZookeeperStore { links }, clock)
+        let watched = Mutex::default();
+        Self::new(ZookeeperStore { links, watched }, clock)
     }
 }
 
@@ -134,7 +138,7 @@ impl ZookeeperStore {
         let link = &*self.links.link().await?;
         let mut changes = link.connection.changes.lock().await;
         cache.forget();
-        let (mut watched, mut reads) = (HashMap::new(), FuturesUnordered::new());
+        let (watched, mut reads) = (&self.watched, FuturesUnordered::new());
         let read = |name: Name| async move {
             let stored = self.read_after(link, Op::Watch, &name).await?;
             cache.changed(&name, stored, self.wall());
@@ -144,13 +148,13 @@ impl ZookeeperStore {
             tokio::select! {
                 watch = cache.next_watch(), if reads.len() < BATCH => match watch {
                     Watch::Begin(name, _) => {
-                        watched.insert(self.path(&name), name.clone());
+                        watched.lock().insert(self.path(&name), name.clone());
                         reads.push(read(name));
                     }
-                    Watch::End(name) => drop(watched.remove(&self.path(&name))),
+                    Watch::End(name) => drop(watched.lock().remove(&self.path(&name))),
                 },
                 path = changes.recv() => match path {
-                    Some(path) => reads.extend(watched.get(&path).cloned().map(read)),
+                    Some(path) => reads.extend(watched.lock().get(&path).cloned().map(read)),
                     None => return Ok(()),
                 },
                 Some(done) = reads.next() => {
@@ -170,6 +174,11 @@ impl Store for ZookeeperStore {
 
     fn note_ttl(&self, ttl: Duration) {
         self.links.note_ttl(ttl);
+    }
+
+    // A server sends the notification of a change before the answer to any later write, such as a beat.
+    fn misses_no_change(&self, name: &Name) -> bool {
+        self.watched.lock().contains_key(&self.path(name))
     }
 
     fn removal(&self, name: &Name) -> String {
@@ -241,6 +250,7 @@ impl Store for ZookeeperStore {
         let mut failures = 0;
         loop {
             let ended = self.watch_once(cache, &mut failures).await;
+            self.watched.lock().clear();
             watches::pause(&mut failures, ended).await;
         }
     }

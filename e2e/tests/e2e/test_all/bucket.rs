@@ -73,7 +73,6 @@ async fn faults_of_the_policy_are_named_and_a_new_secret_is_used_at_once() {
         endpoint,
         ..config(0)
     };
-    is_refused(good.clone(), Category::Tls, "unknown_ca").await;
     let tls = authority.client(None);
     good.tls = Arc::new(move || Ok(Arc::clone(&tls)));
     let (url, region) = ("s3://missing".to_owned(), Some("us-west-2".to_owned()));

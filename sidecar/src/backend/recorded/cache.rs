@@ -180,8 +180,8 @@ impl Cache {
         })
     }
 
-    /// Notes that the record is about to be written: until the answer it is not known.
-    pub(super) fn writes(&self, key: &Key) {
+    /// Notes that the record is not known: it is about to be written, or was edited.
+    pub(super) fn invalidate(&self, key: &Key) {
         if let Some(lock) = self.state().locks.get_mut(key) {
             lock.latest = None;
         }
@@ -436,7 +436,8 @@ impl Cache {
             .map(|stored| Snapshot::parse(key, &stored))
             .transpose();
         let Ok(known) = known else {
-            // The next call reports the error.
+            // The next call reads the record, and reports the error.
+            self.invalidate(key);
             self.sink.send(BackendEvent::Turn { key: key.clone() });
             return;
         };

@@ -54,11 +54,15 @@ impl<S: Store> Recorded<S> {
     /// Reads the record if the server has not shown it for three fifths of the ttl. Somebody may have deleted it, and the watch may
     /// have missed that.
     async fn read_if_old(&self, request: &RenewRequest) -> Result<(), BackendError> {
-        let since = self.now().saturating_sub(request.ttl.as_duration() / 5 * 3);
+        let name = Name::Lock(request.key.clone());
+        let since = if self.store.misses_no_change(&name) {
+            Instant::default()
+        } else {
+            self.now().saturating_sub(request.ttl.as_duration() / 5 * 3)
+        };
         if !self.cache.was_shown(&request.key, since) {
             let _turn = self.turn().await;
-            self.read(&request.key, &Name::Lock(request.key.clone()))
-                .await?;
+            self.read(&request.key, &name).await?;
         }
         Ok(())
     }

@@ -181,6 +181,13 @@ pub trait Store: Send + Sync + 'static {
         let _ = ttl;
     }
 
+    /// Whether a watch reports each change of this record, or else its own end by [`Cache::forget`]. Otherwise the record of a hold
+    /// is read now and then.
+    fn misses_no_change(&self, name: &Name) -> bool {
+        let _ = name;
+        false
+    }
+
     /// The command with which an administrator removes a record.
     fn removal(&self, name: &Name) -> String;
 

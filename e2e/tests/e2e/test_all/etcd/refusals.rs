@@ -164,7 +164,6 @@ async fn tls_needs_the_right_certificates() {
             with(server.authority().client(None)),
             "client_certificate_required",
         ),
-        (with(stranger.clone()), "unknown_ca"),
         (
             Sidecar::at(server.url().replace("https", "http")),
             "https://",

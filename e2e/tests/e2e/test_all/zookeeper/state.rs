@@ -292,3 +292,33 @@ async fn a_cycle_costs_a_few_round_trips() {
         assert_eq!(counted, Profile::ZOOKEEPER.round_trips + more);
     }
 }
+
+/// Also if the notification is lost with its connection.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_holder_notices_that_its_node_was_deleted() {
+    use pawl_e2e::server::proxy::Fault;
+
+    for fault in [Fault::None, Fault::Stall] {
+        let (scope, proxy) = (scope(), Proxy::start(shared().port()).await);
+        let a = Sidecar::at(proxy.port(), &scope);
+        // So long that no read is due.
+        let hold = AcquireRequest {
+            ttl: Ttl::MAX,
+            ..attempt()
+        };
+        let granted = a.take_in_the_end(&hold).await;
+        a.renewed(&hold, &granted).await;
+        let root = format!("/pawl/tests/{}", scope.as_str().replace('=', "%3D"));
+        let nodes = block_in_place(|| shared().run(&["ls", "-R", &root]));
+        let node = nodes.lines().find(|path| path.contains("report-daily"));
+        proxy.set(fault);
+        block_in_place(|| shared().run(&["delete", node.expect(&nodes)]));
+        // In place of the next beat, which would find the connection silent.
+        drop(a.backend.check().await);
+        let start = Instant::now();
+        while a.renewed(&hold, &granted).await != Renewed::NotOwner {
+            assert!(start.elapsed() < PATIENCE, "{fault:?}: it is still held");
+            sleep(Duration::from_millis(50)).await;
+        }
+    }
+}

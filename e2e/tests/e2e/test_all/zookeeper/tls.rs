@@ -27,11 +27,9 @@ async fn both_sides_prove_who_they_are() {
     let trusted = authority.client(Some(&client));
     let sidecar = Sidecar::with(with_tls(port, Arc::clone(&trusted)));
     sidecar.take_in_the_end(&attempt()).await;
-    let strange = Authority::new("Strange");
     let plain = config(&[port], &scope());
     for (config, says) in [
         (with_tls(port, authority.client(None)), "client certificate"),
-        (with_tls(port, strange.client(Some(&client))), "not trusted"),
         (with_tls(server.port(), trusted), "does not speak TLS"),
         (plain, "expects TLS at this port"),
     ] {

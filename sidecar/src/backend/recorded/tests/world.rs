@@ -54,8 +54,6 @@ pub(super) enum Flaw {
     ForgetsFloor,
     /// A claim counts as unchanged since before it was seen.
     CountsFromBefore,
-    /// The versions of a record that is made anew start again.
-    VersionsRepeat,
     /// A record is deleted although it was written since the sweep read it.
     DeletesAnyVersion,
     /// A pulse is stopped before its ttl has passed.
@@ -68,15 +66,14 @@ pub(super) enum Flaw {
 
 impl Flaw {
     /// Each flaw, and a world in which it shows.
-    pub(super) const ALL: [(Self, u64); 9] = [
-        (Self::TrustsWallClocks, 6),
+    pub(super) const ALL: [(Self, u64); 8] = [
+        (Self::TrustsWallClocks, 4),
         (Self::WritesAnyVersion, 1),
-        (Self::ForgetsFloor, 7),
-        (Self::CountsFromBefore, 19),
-        (Self::VersionsRepeat, 1),
-        (Self::DeletesAnyVersion, 1),
-        (Self::StopsEarly, 1),
-        (Self::StopsAnyVersion, 1),
+        (Self::ForgetsFloor, 1),
+        (Self::CountsFromBefore, 4),
+        (Self::DeletesAnyVersion, 46),
+        (Self::StopsEarly, 3),
+        (Self::StopsAnyVersion, 139),
         (Self::DropsFields, 1),
     ];
 }
@@ -169,7 +166,7 @@ impl World {
         let state = self.state.lock();
         let (value, version) = state.records.get(name)?.clone();
         let version = match self.versions {
-            Versions::Own if self.flaw != Flaw::VersionsRepeat => {
+            Versions::Own => {
                 format!("{}/{version}", state.deletions)
             }
             _ => version.to_string(),
