@@ -44,7 +44,7 @@ impl State {
             Action::RenewAnswer { id, result } => self.leases.renewed(id, result),
             Action::Lease { lease, change } => self.changed(now, slot, lease, change),
             Action::Confirmed { lease, answer } => {
-                self.leases.confirmed(now, (slot, lease), answer)
+                self.leases.confirmed(now, (slot, lease), answer);
             }
         }
     }
