@@ -220,7 +220,7 @@ impl Slot {
             Event::Shutdown(farewell) => self.shut_down(now, farewell, actions),
         }
         self.settle(now, actions);
-        self.answer_confirms(LossReason::Expired, actions);
+        self.answer_confirms(self.draining.unwrap_or(LossReason::Expired), actions);
     }
 
     /// Serves a new waiter at once if possible, and queues it otherwise.

@@ -210,5 +210,11 @@ pub fn config(port: u16, scope: &Scope) -> BucketConfig {
 }
 
 fn folder() -> TempDir {
-    TempDir::with_prefix("pawl-bucket-").expect("the folder can be created")
+    // In memory, because each write is synchronized.
+    let memory = std::env::var_os("PAWL_TEST_MEMORY");
+    TempDir::with_prefix_in(
+        "pawl-bucket-",
+        memory.map_or_else(std::env::temp_dir, Into::into),
+    )
+    .expect("the folder can be created")
 }

@@ -16,7 +16,7 @@ use tokio::{
 /// The time of a round trip. It is much longer than all else that a call needs.
 const ROUND_TRIP: Duration = Duration::from_millis(40);
 /// How often a client is measured. The shortest time counts, because others use the machine too.
-const MEASURED: u32 = 6;
+const MEASURED: u32 = 20;
 
 /// A port of the loopback interface that leads to another one, with a delay. It ends when it is dropped.
 pub struct Distance {

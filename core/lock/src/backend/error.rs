@@ -1,16 +1,14 @@
 //! Errors of backend calls, and whether a retry can help.
 
-use std::{borrow::Cow, error::Error as StdError, sync::Arc};
+use std::{borrow::Cow, error::Error as StdError, fmt, sync::Arc};
 
 /// A backend call that failed.
-#[derive(Clone, Debug, thiserror::Error)]
-#[error("{message}")]
+#[derive(Clone, Debug)]
 pub struct BackendError {
     category: Category,
     outcome: Outcome,
     reason: Option<&'static str>,
     message: Cow<'static, str>,
-    #[source]
     source: Option<Arc<dyn StdError + Send + Sync>>,
 }
 
@@ -130,6 +128,19 @@ impl BackendError {
             | Category::Full
             | Category::Protocol => Retry::Backoff,
         }
+    }
+}
+
+impl fmt::Display for BackendError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.message)
+    }
+}
+
+impl StdError for BackendError {
+    // The cause itself and not its `Arc`, because drivers downcast it.
+    fn source(&self) -> Option<&(dyn StdError + 'static)> {
+        Some(self.source.as_deref()?)
     }
 }
 

@@ -23,11 +23,13 @@ pub(super) enum Progress {
 }
 
 impl Slot {
-    /// Whether a renewal must confirm the hold for a released lease.
+    /// Whether a renewal must confirm the hold for a released lease. A drain waits only for one that is in flight.
     pub(super) fn is_confirming(&self) -> bool {
-        self.confirms
-            .iter()
-            .any(|(_, progress)| *progress != Progress::Confirmed)
+        self.draining.is_none()
+            && self
+                .confirms
+                .iter()
+                .any(|(_, progress)| *progress != Progress::Confirmed)
     }
 
     pub(super) fn advance_confirms(&mut self, from: Progress, to: Progress) {
