@@ -97,9 +97,9 @@ code=$(curl -sS -o /dev/null -w '%{http_code}' -X POST $PAWL_URL/v1/locks/locks/
 
 /// Sets the rules that Istio's network plugin sets when a pod gets its network, according to the pod's annotations.
 fn capture(kube: &Kube, namespace: &str, name: &str) {
-    let process = kube.until("the pod has a process", PATIENCE, || {
+    let network = kube.until("the pod has a process", PATIENCE, || {
         let pod = kube.get(&["pod", "-n", namespace, name]);
-        process_of(pod["metadata"]["uid"].as_str()?)
+        network_of(pod["metadata"]["uid"].as_str()?)
     });
     let pod = kube.get(&["pod", "-n", namespace, name]);
     let excluded = |annotation: &str| pod["metadata"]["annotations"][annotation].as_str();
@@ -128,7 +128,8 @@ COMMIT
     let file = tempfile::NamedTempFile::new().unwrap();
     fs::write(file.path(), &rules).unwrap();
     let entered = Command::new("nsenter")
-        .args(["--net", "--target", &process.to_string()])
+        .arg("--net=/proc/self/fd/0")
+        .stdin(network)
         .args(["iptables-restore", "--noflush"])
         .arg(file.path())
         .output()
@@ -137,12 +138,12 @@ COMMIT
     assert!(entered.status.success(), "{said}\n{rules}");
 }
 
-/// The process id of one of the pod's containers.
-fn process_of(pod: &str) -> Option<u32> {
-    let processes = fs::read_dir("/proc").ok()?.flatten();
-    let mut ids = processes.filter_map(|entry| entry.file_name().to_str()?.parse().ok());
-    ids.find(|id: &u32| {
-        let groups = fs::read_to_string(format!("/proc/{id}/cgroup")).unwrap_or_default();
-        groups.contains(pod)
+/// The network namespace of a pod, by the process of its sandbox. Other processes of the pod, such as those of the
+/// container runtime, may end at once.
+fn network_of(pod: &str) -> Option<fs::File> {
+    fs::read_dir("/proc").ok()?.flatten().find_map(|process| {
+        let read = |file: &str| fs::read_to_string(process.path().join(file)).ok();
+        let is_sandbox = read("cgroup")?.contains(pod) && read("comm")? == "sleep\n";
+        is_sandbox.then(|| fs::File::open(process.path().join("ns/net")).ok())?
     })
 }

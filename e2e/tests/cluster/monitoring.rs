@@ -400,8 +400,7 @@ fn a_backend_that_is_slow(kube: &Kube) {
     kube.ready(FAULTY, "patient");
     let pauses = "exec 3<>/dev/tcp/slow/6379; for _ in $(seq 60); do printf 'CLIENT PAUSE 1800 ALL\\r\\n' >&3; sleep 2; done";
     // Between two pauses there is time for one or two calls, so that most are slow.
-    let callers = "for n in $(seq 400); do curl -sS -m 5 -o /dev/null -X POST -d '{\"renew\":\"manual\"}' \
-                   $PAWL_URL/v1/locks/slow/$n; sleep 0.1; done";
+    let callers = "for n in $(seq 400); do curl -sS -m 5 -o /dev/null -X POST $PAWL_URL/v1/locks/slow/$n; sleep 0.1; done";
     let both =
         format!("({pauses}) >/dev/null 2>&1 </dev/null & ({callers}) >/dev/null 2>&1 </dev/null &");
     kube.exec(FAULTY, "patient", &both).unwrap();
