@@ -7,6 +7,7 @@
 //! * [`cluster`]: a one-node Kubernetes cluster on this machine.
 //! * [`programs`]: where the programs are that tests start.
 //! * [`server`]: real servers on free ports of the loopback interface. They always end with the test process.
+//! * [`stalls`]: how busy the machine is.
 //!
 //! This crate is not part of a release, so it may use any crate of the workspace.
 
@@ -25,3 +26,4 @@ pub mod nemesis;
 pub mod programs;
 pub mod server;
 pub mod sidecar;
+pub mod stalls;

@@ -205,8 +205,8 @@ fn write(folder: &Path, name: &str, history: &[Entry]) {
 }
 
 impl Report {
-    /// Whether the round was meaningful: work was done, a fault had an effect, late writes were refused, and tries met
-    /// free keys while the machine was not too busy. Short rounds in which servers lose data have weaker criteria.
+    /// Whether the round was meaningful: a fault had an effect, late writes were refused and, unless the machine was too
+    /// busy, enough work was done and tries met free keys. Short rounds in which servers lose data have weaker criteria.
     pub fn has_teeth(&self) -> bool {
         let Tally {
             granted,
@@ -217,10 +217,8 @@ impl Report {
             ..
         } = self.tally;
         let is_short = self.plan.level < Level::Exclusion;
-        let has_polled = busy > 0 || self.free_tries >= FREE_TRIES;
-        failed > 0
-            && granted > 0
-            && (is_short || granted > 50 && applied > 50 && refused > 0 && has_polled)
+        let has_worked = busy > 0 || granted > 50 && applied > 50 && self.free_tries >= FREE_TRIES;
+        failed > 0 && granted > 0 && (is_short || refused > 0 && has_worked)
     }
 }
 

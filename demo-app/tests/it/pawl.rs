@@ -88,8 +88,8 @@ const KEY: &[&str] = &["account/ann"];
 
 #[tokio::test]
 async fn a_lease_ends_by_the_local_clock_counted_from_before_the_request() {
-    let delay = Duration::from_millis(300);
-    let script = Script::of(delay, vec![grant(100, 250)]).await;
+    let delay = Duration::from_secs(1);
+    let script = Script::of(delay, vec![grant(100, 1_250)]).await;
     let before = clock::now();
     let lease = script.pawl().acquire(KEY, &Terms::default()).await.unwrap();
     assert_eq!(
@@ -98,7 +98,7 @@ async fn a_lease_ends_by_the_local_clock_counted_from_before_the_request() {
     );
     let life = lease.deadline.since(before);
     assert!(
-        life >= Duration::from_millis(350) && life < Duration::from_millis(400),
+        life >= Duration::from_millis(1_350) && life < Duration::from_secs(2),
         "{life:?}"
     );
     tokio::time::sleep(lease.deadline.left()).await;

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use pawl_e2e::stalls::Stalls;
 use serde_json::{Value, json};
 
 use super::{
@@ -102,6 +103,7 @@ pub(super) fn is_succeeded(kube: &Kube, namespace: &str, end: impl Fn(&Kube, &st
     assert_eq!(other["status"], 423, "{other}");
     let log = kube.follow(namespace, "one", "pawl-sidecar");
     queue(kube, namespace, "-/the-key");
+    let stalls = Stalls::from_now();
     end(kube, namespace);
     let (at, second) = successor(kube, namespace, "-/the-key");
     assert!(second > first, "{second} after {first}");
@@ -117,9 +119,10 @@ pub(super) fn is_succeeded(kube: &Kube, namespace: &str, end: impl Fn(&Kube, &st
         gone - told,
     );
     // The container runtime writes the time of the sidecar's line a moment after SIGTERM.
-    let free_after = 2.9..4.0;
+    let stalled = stalls.sum().as_secs_f64();
+    let free_after = 2.9 - stalled..4.0 + stalled;
     assert!(free_after.contains(&(at - told)), "{words:?}");
-    assert!(gone - told < 4.0, "{words:?}");
+    assert!(gone - told < free_after.end, "{words:?}");
 }
 
 /// Pod `two` waits for a lock with a stream in the background.

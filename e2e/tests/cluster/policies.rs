@@ -156,7 +156,7 @@ pub(super) fn a_change_is_live_within_five_seconds(kube: &Kube) {
     };
     assert_eq!(ttl(), 10_000);
     for seconds in [20, 30, 40] {
-        let start = kube.now();
+        let (start, stalls) = (kube.now(), pawl_e2e::stalls::Stalls::from_now());
         let patch = json!({"spec": {"lease": {"ttl": format!("{seconds}s")}}}).to_string();
         kube.run(&[
             "patch",
@@ -176,7 +176,7 @@ pub(super) fn a_change_is_live_within_five_seconds(kube: &Kube) {
             "a change of the policy was live after {:.1} s",
             took.as_secs_f64()
         );
-        assert!(took <= Duration::from_secs(5), "{took:?}");
+        assert!(took <= Duration::from_secs(5) + stalls.sum(), "{took:?}");
     }
     kube.until("the status tells it", PATIENCE, || {
         let policy = kube.get(&["lockpolicy", "-n", namespace, "edited"]);

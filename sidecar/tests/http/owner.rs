@@ -200,11 +200,11 @@ fn a_lease_that_is_bound_to_a_process_ends_with_it() {
     assert!(is_held(&sidecar, "k"), "its connection is not its life");
     let clock = Clock::system();
     holder.kill().unwrap();
+    holder.wait().unwrap();
     let start = clock.now();
     sidecar.eventually("it is free", |sidecar| !is_held(sidecar, "k"));
     let took = clock.now().saturating_since(start);
     assert!(took < Duration::from_millis(100), "{took:?}");
-    holder.wait().unwrap();
 }
 
 #[test]

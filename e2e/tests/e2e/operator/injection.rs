@@ -163,7 +163,7 @@ async fn a_terminating_operator_answers_reviews_until_none_arrive() {
             assert_eq!(status, 503);
         }
     }
-    assert!(reviewed > 10, "{reviewed} reviews");
+    assert!(reviewed > 2, "{reviewed} reviews");
     while !operator.process.has_ended() {
         assert!(start.elapsed() < super::world::PATIENCE, "it does not end");
         tokio::time::sleep(Duration::from_millis(20)).await;

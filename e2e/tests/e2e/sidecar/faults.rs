@@ -9,6 +9,7 @@ use pawl_e2e::{
         redis::RedisServer,
     },
     sidecar::{POLICY, Sidecar},
+    stalls::Stalls,
 };
 use rustix::process::Signal;
 use serde_json::{Value, json};
@@ -66,9 +67,13 @@ async fn a_holder_is_notified_of_the_loss_by_its_deadline() {
         let (name, grant) = event(&mut stream).await;
         assert_eq!(name, "granted");
         begin();
+        let stalls = Stalls::from_now();
         let (told, late) = lost(&mut stream).await;
         assert_eq!(told["reason"], "expired", "{key}");
-        assert!(late < LATE, "{key}: {late:?} after the last time told");
+        assert!(
+            late < LATE + stalls.sum(),
+            "{key}: {late:?} after the last time told"
+        );
         let meanwhile = call(&sidecar, "POST", &Sidecar::lock("other"), "").await;
         assert_eq!(
             meanwhile.status, 503,
@@ -136,12 +141,12 @@ async fn an_acquire_that_hung_does_not_block_others_after_the_recovery() {
     sleep(Duration::from_secs(1)).await;
     drop(asked);
     server.resume();
-    let healed = Instant::now();
+    let (healed, stalls) = (Instant::now(), Stalls::from_now());
     let next = call(&two, "POST", &Sidecar::lock("k"), body).await;
     assert_eq!(next.status, 200, "{next:?}");
     let took = healed.elapsed();
     assert!(
-        took < Duration::from_secs(1) + LATE,
+        took < Duration::from_secs(1) + LATE + stalls.sum(),
         "{took:?}, and not a ttl"
     );
 }

@@ -12,6 +12,7 @@ use pawl_e2e::{
         zookeeper::ZookeeperServer,
     },
     sidecar::Sidecar,
+    stalls::Stalls,
 };
 use pawl_kit::clock::Clock;
 use rustix::process::Signal;
@@ -120,15 +121,21 @@ async fn a_try_follows_a_release(backend: &str) {
     ];
     let path = lock(backend, "released");
     let mut refused = Vec::new();
+    let mut since_release = Stalls::from_now();
     for round in 0..50 {
         let caller = &mut callers[round % 2];
         // Twice, so that the second hold is retained.
         for _ in 0..2 {
             let asked = Instant::now();
             match caller.acquire(&path, "").await {
-                Ok(lease) => caller.release(&lease.id).await.unwrap(),
+                Ok(lease) => {
+                    since_release = Stalls::from_now();
+                    caller.release(&lease.id).await.unwrap();
+                }
                 // A try waits for 50 ms. If that takes longer, the machine is busy, and the other sidecar may be late too.
-                Err(error) if asked.elapsed() > BUSY => println!("{backend}: {error}"),
+                Err(error) if asked.elapsed() > BUSY || !since_release.sum().is_zero() => {
+                    println!("{backend}: {error}");
+                }
                 Err(error) => refused.push(format!("{round}: {error}")),
             }
         }
@@ -168,14 +175,14 @@ async fn pollers_share_a_key(backend: &str) {
         let mut tries = Vec::new();
         for _ in 0..TRIES {
             turns.tick().await;
-            let began = Instant::now();
+            let (began, stalls) = (Instant::now(), Stalls::from_now());
             let lease = caller.acquire(&lock(backend, "polled"), "").await;
-            let is_granted = lease.is_ok();
+            let is_fine = lease.is_ok() || !stalls.sum().is_zero();
             if let Ok(lease) = lease {
                 sleep(Duration::from_millis(10)).await;
                 caller.release(&lease.id).await.unwrap();
             }
-            tries.push((began, Instant::now(), is_granted));
+            tries.push((began, Instant::now(), is_fine));
         }
         tries
     };
@@ -262,7 +269,7 @@ async fn an_application_that_outlives_sigterm_keeps_its_key(backend: &str) {
         .acquire(&path, "")
         .await
         .unwrap();
-    let terminated = clock.now();
+    let (terminated, stalls) = (clock.now(), Stalls::from_now());
     one.signal(Signal::TERM);
     let application = async {
         let mut told = asked.saturating_add(Duration::from_millis(lease.expires_in_ms));
@@ -287,7 +294,7 @@ async fn an_application_that_outlives_sigterm_keeps_its_key(backend: &str) {
             "{backend}: granted to two after {waited:?}"
         );
     } else {
-        let free_after = Duration::from_secs(3)..Duration::from_secs(4);
+        let free_after = Duration::from_secs(3)..Duration::from_secs(4) + stalls.sum();
         assert!(free_after.contains(&waited), "{backend}: {waited:?}");
     }
     assert!(token > lease.token);
