@@ -38,10 +38,26 @@ jobs:
           path: target/release-files/
           if-no-files-found: error
 
+  test:
+    name: make test-all
+    runs-on: ubuntu-24.04
+    timeout-minutes: 90
+    container:
+      image: rust:1.95-bookworm
+      options: --privileged
+    steps:
+      - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
+        with:
+          persist-credentials: false
+      - uses: ./.github/actions/prepare
+        with:
+          cache-key: test
+      - run: make test-all
+
   publish:
     name: make publish
     if: github.ref_type == 'tag'
-    needs: make
+    needs: [make, test]
     runs-on: ubuntu-24.04
     timeout-minutes: 30
     # Approvals of people are set there.
