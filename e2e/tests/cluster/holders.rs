@@ -313,7 +313,8 @@ pub(super) fn a_crashed_application_has_its_key_again_after_a_ttl(kube: &Kube) {
     let refused = acquire(kube, namespace, "app", "-/job", &json!({}));
     assert_eq!(refused["status"], 423, "{refused}");
     let start = kube.now();
-    signal(kube, namespace, "app", "TERM", 1);
+    // The shell that sends the signal may be killed with its container.
+    drop(kube.exec(namespace, "app", "kill -TERM 1"));
     kube.until("it runs again", PATIENCE, || {
         let pod = kube.get(&["pod", "-n", namespace, "app"]);
         let status = &pod["status"]["containerStatuses"][0];
