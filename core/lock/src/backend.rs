@@ -85,6 +85,14 @@ pub trait Backend: Send + Sync + 'static {
         let _ = (ttl, max_ttl);
     }
 
+    /// Closes its connections, because the sidecar has had no use for it for a while. What it has learned about the server stays, and
+    /// the next call connects again with all checks of a start. The caller drops [`Backend::run`] until then.
+    ///
+    /// Returns false, and closes nothing, if it must stay connected or has background work to finish.
+    fn disconnect(&self) -> bool {
+        false
+    }
+
     /// Runs the background work of the backend (subscriptions, keepalives, reconnects) and sends its events to
     /// `events`. It ends only when it is dropped, which is safe at any time. Without it, waiters depend on the slow
     /// poll alone.

@@ -48,7 +48,10 @@ pub(super) async fn until_changed(
 
 /// Whether only a change of the configuration helps.
 pub(super) const fn is_configured(category: Category) -> bool {
-    matches!(category, Category::Config | Category::Tls)
+    matches!(
+        category,
+        Category::Config | Category::Tls | Category::Unsafe
+    )
 }
 
 /// Full jitter: a random duration up to the bound.

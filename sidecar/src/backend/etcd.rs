@@ -71,7 +71,7 @@ pub type Etcd = Recorded<EtcdStore>;
 /// The records of one scope in an etcd cluster.
 pub struct EtcdStore {
     config: EtcdConfig,
-    connections: Arc<Connections>,
+    connections: Connections,
     reads: Reads,
     trust: Trust,
     /// The longest ttl of the policy, in milliseconds.
@@ -91,10 +91,13 @@ impl Etcd {
         let endpoints = Endpoint::parse_all(&config.endpoints)?;
         let clock = config.clock.clone();
         let store = EtcdStore {
-            connections: Arc::new(Connections::new(Cluster {
-                config: config.clone(),
-                endpoints,
-            })),
+            connections: Connections::to(
+                Cluster {
+                    config: config.clone(),
+                    endpoints,
+                },
+                Arc::default(),
+            ),
             reads: Reads::new(),
             trust: Trust::default(),
             max_ttl: AtomicU32::new(config.max_ttl.as_millis()),
@@ -112,12 +115,12 @@ impl EtcdStore {
     async fn link(&self) -> Result<Arc<Link>, BackendError> {
         let mut last = None;
         for _ in 0..=self.config.endpoints.len() {
-            let link = self.connections.link().await?;
+            let link = self.connections.connection().await?;
             let mut greeted = self.link.lock().await;
             if std::ptr::eq(greeted.as_ptr(), Arc::as_ptr(&link)) && !self.trust.has_news() {
                 return Ok(link);
             }
-            if !self.connections.is_usable(&link) {
+            if !link.is_in_use() {
                 continue;
             }
             let answer = timeout(self.connections.step(), self.greet(&link)).await;
@@ -135,12 +138,12 @@ impl EtcdStore {
                 return Err(error);
             }
             link.leave();
-            last = Some(error);
+            last = Some((link, error));
         }
-        let Some(error) = last else {
+        let Some((link, error)) = last else {
             return Err(errors::silent("all endpoints"));
         };
-        self.connections.failed(&error);
+        self.connections.failed(&link, &error);
         Err(error)
     }
 
@@ -273,7 +276,7 @@ impl Store for EtcdStore {
     const PROFILE: Profile = Profile::ETCD;
 
     fn note_ttl(&self, ttl: Duration) {
-        self.connections.note_ttl(ttl);
+        self.connections.note(ttl);
     }
 
     fn removal(&self, name: &Name) -> String {
@@ -403,6 +406,10 @@ impl Store for EtcdStore {
 
     async fn check(&self) -> Result<Vec<Finding>, BackendError> {
         self.findings().await
+    }
+
+    fn disconnect(&self) {
+        self.connections.disconnect();
     }
 
     fn set_times(&self, _: Ttl, max_ttl: Ttl) {

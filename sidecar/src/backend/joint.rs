@@ -42,7 +42,7 @@ impl<Q: Send + 'static, A: Send + 'static> Joint<Q, A> {
         }
     }
 
-    /// Joins at most `max` requests, and makes one call after another.
+    /// Joins at most `max` requests, and makes one call after another. If none is under way, a request is sent at once.
     pub(super) fn in_turns(max: usize) -> Self {
         Self {
             turns: Some(Arc::new(Semaphore::new(1))),
@@ -91,11 +91,15 @@ impl<Q: Send + 'static, A: Send + 'static> Joint<Q, A> {
         let joined = Arc::clone(&requests);
         let turns = self.turns.clone();
         let answers = async move {
-            let _turn = match turns {
-                Some(turns) => turns.acquire_owned().await.ok(),
-                None => None,
+            let free = turns.as_ref().and_then(|turns| turns.try_acquire().ok());
+            let (_turn, requests) = match (free, &turns) {
+                // A single caller does not wait for a turn of the event loop.
+                (Some(turn), _) => (Some(turn), mem::take(&mut *joined.lock())),
+                (None, Some(turns)) => {
+                    (turns.acquire().await.ok(), all_of_this_turn(&joined).await)
+                }
+                (None, None) => (None, all_of_this_turn(&joined).await),
             };
-            let requests = all_of_this_turn(&joined).await;
             let answers = send(requests).await;
             Arc::new(Mutex::new(answers.into_iter().map(Some).collect()))
         };

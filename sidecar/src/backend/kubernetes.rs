@@ -5,7 +5,7 @@
 //!   election would take it.
 //! * **The API server serves the whole cluster**, so attempts have a [`budget`].
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 use pawl_lock::{
     BackendError,
@@ -15,7 +15,7 @@ use pawl_lock::{
 use serde_json::{Value, json};
 
 use super::{
-    pool::Pool,
+    link::Link,
     recorded::{
         Recorded,
         cache::Cache,
@@ -43,7 +43,7 @@ pub type Kubernetes = Recorded<KubernetesStore>;
 pub struct KubernetesStore {
     config: KubernetesConfig,
     leases: Leases,
-    pool: Pool<kube::Client>,
+    link: Link<ApiAccess>,
     floor: KnownFloor,
     rights: check::Rights,
 }
@@ -54,7 +54,7 @@ impl Kubernetes {
         let clock = config.clock.clone();
         let store = KubernetesStore {
             leases: Leases::new(config.scope.clone(), &config.policy),
-            pool: Pool::new(),
+            link: Link::to(config.access.clone(), Arc::default()),
             floor: KnownFloor::new(clock.clone()),
             rights: check::Rights::default(),
             config,
@@ -133,6 +133,10 @@ impl Store for KubernetesStore {
 
     fn unused_after(&self) -> Duration {
         self.config.unused_after
+    }
+
+    fn disconnect(&self) {
+        self.link.disconnect();
     }
 
     async fn check(&self) -> Result<Vec<Finding>, BackendError> {

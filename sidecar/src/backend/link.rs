@@ -1,27 +1,48 @@
-//! The connection to a cluster: one, which all calls share, to one member. When that member fails or falls silent, the next call
-//! goes to the next one.
+//! The connection of a backend to its server: one, which all calls share.
 //!
-//! It is made when it is first needed. A call whose future is dropped may still reach the server.
+//! It is made when it is first needed. It is *left* when it breaks, when its server answers "not here any more", or when it leaves
+//! calls unanswered for a fraction of the shortest ttl ([`Patience`]). The next call makes a new one, to the next member of a cluster.
+//! Calls wait a moment for it; during the [`backoff`] after several failures they fail at once, with the reason of the last one.
+//!
+//! So the number of sockets is bounded: one in use, one being connected, and those that a call still waits for. A call whose future
+//! is dropped may still reach the server.
 
-use std::{ops::Deref, sync::Arc, time::Duration};
-
-use parking_lot::Mutex;
-use pawl_kit::secrets::{Fingerprint, Secret};
-use pawl_lock::{BackendError, backend::Category};
-use tokio::{
-    sync::watch,
-    time::{Instant, sleep},
+use std::{
+    pin::pin,
+    sync::{
+        Arc,
+        atomic::{AtomicU32, AtomicUsize, Ordering},
+    },
+    time::Duration,
 };
 
-use super::{backoff, patience::Patience};
+use futures::future::{self, Either};
+use parking_lot::Mutex;
+use pawl_kit::secrets::{Fingerprint, Secret};
+use pawl_lock::{
+    BackendError,
+    backend::{Category, Outcome},
+};
+use tokio::{
+    sync::watch,
+    task::JoinSet,
+    time::{Instant, sleep, timeout},
+};
+use tokio_util::sync::CancellationToken;
 
-/// The limit for each step of making a connection, if the policy names several members.
-const STEP: Duration = Duration::from_secs(1);
-/// The same for a single member. A server that was just started answers after the election of its leader.
-const STEP_OF_ONE: Duration = Duration::from_secs(3);
-/// How long the failure of a connection attempt answers further calls, so that they do not repeat it in a storm. It is longer
-/// while the configuration is at fault ([`backoff`]).
-const FAILURE: Duration = Duration::from_millis(200);
+use super::{backoff, patience::Patience};
+pub(super) use open::Open;
+
+mod open;
+#[cfg(test)]
+mod tests;
+
+/// How long a call waits between attempts to connect.
+const REDIAL_WAIT: Duration = Duration::from_millis(250);
+/// After how many failed attempts the server counts as down, and calls fail without waiting.
+const DOWN_AFTER: u32 = 3;
+/// How often [`Link::keep_up`] probes the connection, so that a silent one is found before a call needs it.
+const PROBE_EVERY: Duration = Duration::from_secs(5);
 
 /// Reads a value that may change, or may be unavailable for a while.
 pub type Source<T> = Arc<dyn Fn() -> Result<T, BackendError> + Send + Sync>;
@@ -35,212 +56,336 @@ pub struct Login {
     pub password: Secret,
 }
 
-/// Makes connections to the members of a cluster.
-pub(super) trait Dial {
-    type Connection;
+/// Makes connections to a server, or to the members of a cluster.
+pub trait Dial: Send + Sync + 'static {
+    /// A connection that is ready for calls.
+    type Connection: Send + Sync + 'static;
 
-    /// The number of members that the policy names.
-    fn members(&self) -> usize;
+    /// The number of members that are tried one after another.
+    fn members(&self) -> usize {
+        1
+    }
 
-    /// The version of the policy's secret files.
-    fn files(&self) -> Option<Fingerprint>;
+    /// The version of the policy's secret files. While the configuration is at fault, another version ends the backoff.
+    fn files(&self) -> Option<Fingerprint> {
+        None
+    }
 
-    /// Connects to a member. Each step takes at most `limit`.
-    async fn dial(&self, member: usize, limit: Duration) -> Result<Self::Connection, BackendError>;
+    /// Connects to a member, within a limited time. The connection cancels `left` when it ends.
+    fn dial(
+        &self,
+        member: usize,
+        left: &CancellationToken,
+    ) -> impl Future<Output = Result<Self::Connection, BackendError>> + Send;
 
-    fn is_closed(connection: &Self::Connection) -> bool;
+    /// Makes a cheap call.
+    fn probe(_: &Open<Self::Connection>) -> impl Future<Output = ()> + Send {
+        std::future::ready(())
+    }
 }
 
-/// The connections to one cluster.
-pub(super) struct Links<D: Dial> {
-    pub(super) dial: D,
-    current: Mutex<Current<D::Connection>>,
-    /// How long calls may stay unanswered, with no answer to any other, until another connection is used.
-    patience: Patience,
-    /// Held while a connection is made.
-    dialling: tokio::sync::Mutex<()>,
+/// The limit for each step of making a connection. It is longer for a single member, because a server that was just started answers
+/// after the election of its leader.
+pub(super) const fn step(members: usize) -> Duration {
+    Duration::from_secs(if members > 1 { 1 } else { 3 })
 }
 
-struct Current<C> {
-    link: Option<Arc<Link<C>>>,
-    /// The number of attempts to connect, which selects the next member.
-    attempts: usize,
-    /// The last failure, and until when it answers calls.
-    failed: Option<(Instant, BackendError)>,
-    /// The version of the secret files that the last attempt used.
-    tried: Option<Fingerprint>,
+/// A server, and at most one connection to it. Clones share the connection; it is closed with the last one.
+pub struct Link<D: Dial> {
+    shared: Arc<Shared<D>>,
+    /// Make connections and watch them, so that neither depends on a caller.
+    tasks: Arc<Mutex<JoinSet<()>>>,
 }
 
-/// An established connection, which may have ended since.
-pub(super) struct Link<C> {
-    connection: C,
-    /// Since when calls are unanswered.
-    silent_since: Mutex<Option<Instant>>,
-    /// True once it is not used for new calls.
-    left: watch::Sender<bool>,
+struct Shared<D: Dial> {
+    dial: D,
+    patience: Arc<Patience>,
+    phase: watch::Sender<Phase<D::Connection>>,
+    /// The failed attempts since the last connection.
+    failures: AtomicU32,
+    /// The number of members that were tried, which selects the next one.
+    tried: AtomicUsize,
 }
 
-impl<D: Dial> Links<D> {
-    pub(super) fn new(dial: D) -> Self {
-        let current = Current {
-            link: None,
-            attempts: 0,
-            failed: None,
-            tried: None,
+enum Phase<C> {
+    Down,
+    Dialling,
+    /// There is a connection, which may have been left since.
+    Up(Arc<Open<C>>),
+    /// The backoff lasts until this instant. Calls fail with this error.
+    Paused(Instant, BackendError),
+}
+
+/// An answer, and whether its call was repeated.
+pub struct Asked<T> {
+    /// The answer.
+    pub answer: T,
+    /// Whether the call was sent twice, and the other one may still arrive.
+    pub is_repeated: bool,
+}
+
+impl<D: Dial> Link<D> {
+    /// A link that connects at its first call.
+    pub(super) fn to(dial: D, patience: Arc<Patience>) -> Self {
+        let shared = Shared {
+            dial,
+            patience,
+            phase: watch::Sender::new(Phase::Down),
+            failures: AtomicU32::new(0),
+            tried: AtomicUsize::new(0),
         };
         Self {
-            dial,
-            current: Mutex::new(current),
-            patience: Patience::default(),
-            dialling: tokio::sync::Mutex::default(),
+            shared: Arc::new(shared),
+            tasks: Arc::default(),
         }
     }
 
-    /// The connection in use, made if there is none. Cancel safe.
-    pub(super) async fn link(&self) -> Result<Arc<Link<D::Connection>>, BackendError> {
-        if let Some(link) = self.usable() {
-            return Ok(link);
+    pub(super) fn dial(&self) -> &D {
+        &self.shared.dial
+    }
+
+    /// Notes a ttl in use. A silent connection is replaced after a fraction of the shortest one.
+    pub fn note(&self, ttl: Duration) {
+        self.shared.patience.note(ttl, Instant::now());
+    }
+
+    /// The connection, if there is one now.
+    pub(super) fn current(&self) -> Option<Arc<Open<D::Connection>>> {
+        match &*self.shared.phase.borrow() {
+            Phase::Up(open) if open.is_in_use() => Some(Arc::clone(open)),
+            _ => None,
         }
-        let _dialling = self.dialling.lock().await;
-        if let Some(link) = self.usable() {
-            return Ok(link);
+    }
+
+    /// Returns the connection, and makes one if there is none. Cancel safe.
+    ///
+    /// # Errors
+    /// The reason why there is no connection. No call was made, so the outcome is [`Outcome::NotApplied`].
+    pub async fn connection(&self) -> Result<Arc<Open<D::Connection>>, BackendError> {
+        match self.current() {
+            Some(open) => Ok(open),
+            // Boxed, because it is rare.
+            None => Box::pin(self.next_connection()).await,
         }
-        let failed = self.current.lock().failed.clone();
-        let has_new_files = || self.dial.files() != self.current.lock().tried;
-        if let Some((until, error)) = failed
-            && Instant::now() < until
-            && !(backoff::is_configured(error.category()) && has_new_files())
-        {
-            return Err(error);
-        }
-        self.current.lock().tried = self.dial.files();
-        let mut last = BackendError::refused(Category::Config, "the policy names no server");
-        for _ in 0..self.dial.members() {
-            match self.dial.dial(self.next_member(), self.step()).await {
-                Ok(connection) => {
-                    let link = Arc::new(Link {
-                        connection,
-                        silent_since: Mutex::default(),
-                        left: watch::Sender::default(),
-                    });
-                    let mut current = self.current.lock();
-                    (current.link, current.failed) = (Some(Arc::clone(&link)), None);
-                    return Ok(link);
+    }
+
+    async fn next_connection(&self) -> Result<Arc<Open<D::Connection>>, BackendError> {
+        let patient_until = Instant::now() + REDIAL_WAIT;
+        let mut phases = self.shared.phase.subscribe();
+        self.begin_dialling();
+        loop {
+            let is_down = self.shared.failures.load(Ordering::Relaxed) >= DOWN_AFTER;
+            match &*phases.borrow_and_update() {
+                Phase::Up(open) => return Ok(Arc::clone(open)),
+                Phase::Paused(until, error) if is_down || *until > patient_until => {
+                    return Err(error.clone());
                 }
-                Err(error) => last = error,
+                Phase::Down | Phase::Dialling | Phase::Paused(..) => {}
+            }
+            self.begin_dialling();
+            // The sender belongs to this link, so there is no error.
+            let _changed = phases.changed().await;
+        }
+    }
+
+    /// Does nothing if there is a connection in use, an attempt or a backoff.
+    fn begin_dialling(&self) {
+        let mut pause = Duration::ZERO;
+        let begins = self.shared.phase.send_if_modified(|phase| {
+            match phase {
+                Phase::Up(open) if !open.is_in_use() => pause = open.pause(),
+                Phase::Down => {}
+                _ => return false,
+            }
+            *phase = Phase::Dialling;
+            true
+        });
+        if begins {
+            self.spawn(Arc::clone(&self.shared).connect(pause));
+        }
+    }
+
+    fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
+        let mut tasks = self.tasks.lock();
+        while tasks.try_join_next().is_some() {}
+        tasks.spawn(task);
+    }
+
+    /// Leaves a connection that turned out to be useless, and begins the backoff as if it could not have been made.
+    pub(super) fn failed(&self, open: &Open<D::Connection>, error: &BackendError) {
+        open.leave();
+        let is_last = matches!(&*self.shared.phase.borrow(), Phase::Up(last) if !last.is_in_use());
+        if is_last {
+            let files = self.shared.dial.files();
+            self.spawn(Arc::clone(&self.shared).back_off(error.clone(), files));
+        }
+    }
+
+    /// Closes the connection. The next call makes a new one.
+    pub(super) fn disconnect(&self) {
+        self.tasks.lock().abort_all();
+        if let Phase::Up(open) = self.shared.phase.send_replace(Phase::Down) {
+            open.leave();
+        }
+    }
+
+    /// Waits until there is a connection, however many attempts that takes. Cancel safe.
+    pub(super) async fn opened(&self) -> Arc<Open<D::Connection>> {
+        loop {
+            if let Ok(open) = self.connection().await {
+                return open;
+            }
+            let mut phases = self.shared.phase.subscribe();
+            let is_over = |phase: &Phase<_>| !matches!(phase, Phase::Paused(..));
+            drop(phases.wait_for(is_over).await);
+        }
+    }
+
+    /// Keeps a connection up, so that notifications arrive, and probes it. Never returns.
+    pub async fn keep_up(&self) {
+        loop {
+            let open = self.opened().await;
+            while timeout(PROBE_EVERY, open.is_left()).await.is_err() {
+                open.left.run_until_cancelled(D::probe(&open)).await;
             }
         }
-        self.failed(&last);
-        Err(last)
-    }
-
-    fn next_member(&self) -> usize {
-        let mut current = self.current.lock();
-        current.attempts += 1;
-        (current.attempts - 1) % self.dial.members()
-    }
-
-    /// The limit for each step of making a connection.
-    pub(super) fn step(&self) -> Duration {
-        if self.dial.members() > 1 {
-            STEP
-        } else {
-            STEP_OF_ONE
-        }
-    }
-
-    /// Notes why there is no connection: further calls fail with that for a while.
-    pub(super) fn failed(&self, error: &BackendError) {
-        let pause = if backoff::is_configured(error.category()) {
-            backoff::after(0, error.category())
-        } else {
-            FAILURE
-        };
-        self.current.lock().failed = Some((Instant::now() + pause, error.clone()));
-    }
-
-    /// Notes a hold with this ttl, which must survive a silent connection.
-    pub(super) fn note_ttl(&self, ttl: Duration) {
-        self.patience.note(ttl, Instant::now());
     }
 
     /// Waits for an answer; `None` if the connection falls silent. The answer still counts while the next connection is made, so
     /// a server that is merely slow fails no call.
     pub(super) async fn answered<T>(
         &self,
-        link: &Link<D::Connection>,
+        open: &Open<D::Connection>,
         answer: impl Future<Output = T>,
     ) -> Option<T> {
         let replaced = async {
-            // The limit as it is now: it doubles as soon as another call has found the connection silent.
-            let limit = self.patience.get(Instant::now());
-            let silence = || {
-                link.silent_since
-                    .lock()
-                    .get_or_insert_with(Instant::now)
-                    .elapsed()
-            };
-            while silence() <= limit {
-                sleep(limit / 4).await;
-            }
-            link.leave();
-            // Boxed, because it is large and rare.
-            drop(Box::pin(self.link()).await);
+            open.silent.cancelled().await;
+            drop(self.connection().await);
         };
         tokio::select! {
             biased;
-            answer = answer => {
-                link.heard();
-                Some(answer)
-            }
+            answer = open.awaits(answer) => Some(answer),
             () = replaced => None,
         }
     }
 
-    /// Whether a connection can be used for new calls.
-    pub(super) fn is_usable(&self, link: &Link<D::Connection>) -> bool {
-        !(self.is_silent(link) || D::is_closed(link) || *link.left.borrow())
+    /// Makes a call, and repeats it on another connection if the first one breaks, is left or falls silent. The first answer counts,
+    /// so a server that is only slow may still answer on the first connection. The call must be idempotent, and use [`Open::awaits`].
+    ///
+    /// # Errors
+    /// The earlier one. [`Outcome::Unknown`] where either call may have had its effect.
+    pub async fn ask<T, F>(
+        &self,
+        call: impl Fn(Arc<Open<D::Connection>>) -> F,
+    ) -> Result<Asked<T>, BackendError>
+    where
+        F: Future<Output = Result<T, BackendError>>,
+    {
+        let asked = |is_repeated| {
+            move |answer| Asked {
+                answer,
+                is_repeated,
+            }
+        };
+        let open = self.connection().await?;
+        let mut first = pin!(call(Arc::clone(&open)));
+        let failed = tokio::select! {
+            biased;
+            answer = &mut first => match answer {
+                Err(error) if is_broken(&error) || !open.is_in_use() => Some(error),
+                answer => return answer.map(asked(false)),
+            },
+            () = open.silent.cancelled() => None,
+        };
+        open.leave();
+        let second = Box::pin(async { call(self.connection().await?).await });
+        let (sooner, later) = match failed {
+            Some(error) => (Err(error), Either::Left(second)),
+            None => future::select(first, second).await.factor_first(),
+        };
+        let error = match sooner {
+            Ok(answer) => return Ok(asked(true)(answer)),
+            Err(error) => error,
+        };
+        match later.await {
+            Ok(answer) => Ok(asked(error.outcome() == Outcome::Unknown)(answer)),
+            Err(later) if later.outcome() == Outcome::NotApplied => Err(error),
+            Err(_) => Err(error.with_outcome(Outcome::Unknown)),
+        }
+    }
+}
+
+impl<D: Dial> Shared<D> {
+    /// Makes a connection after a pause, and watches it for as long as it is used.
+    async fn connect(self: Arc<Self>, pause: Duration) {
+        if !pause.is_zero() {
+            sleep(pause).await;
+        }
+        let files = self.dial.files();
+        let open = match self.try_members().await {
+            Ok(open) => Arc::new(open),
+            Err(error) => return self.back_off(error, files).await,
+        };
+        self.failures.store(0, Ordering::Relaxed);
+        let watched = Arc::downgrade(&open);
+        self.phase.send_replace(Phase::Up(open));
+        Open::watch(watched, &self.patience).await;
     }
 
-    fn usable(&self) -> Option<Arc<Link<D::Connection>>> {
-        let mut current = self.current.lock();
-        if let Some(link) = current.link.take_if(|link| !self.is_usable(link)) {
-            link.leave();
-            if self.is_silent(&link) {
-                self.patience.ran_out(Instant::now());
+    async fn try_members(&self) -> Result<Open<D::Connection>, BackendError> {
+        let members = self.dial.members();
+        let mut last = BackendError::refused(Category::Config, "the policy names no server");
+        for _ in 0..members {
+            let member = self.tried.fetch_add(1, Ordering::Relaxed) % members;
+            let left = CancellationToken::new();
+            match self.dial.dial(member, &left).await {
+                Ok(connection) => return Ok(Open::new(connection, left)),
+                Err(error) => last = error,
             }
         }
-        current.link.clone()
+        Err(last)
     }
 
-    fn is_silent(&self, link: &Link<D::Connection>) -> bool {
-        let since = *link.silent_since.lock();
-        since.is_some_and(|since| since.elapsed() > self.patience.get(Instant::now()))
+    /// Begins the backoff after an attempt with this version of the files. The future ends it.
+    fn back_off(
+        self: Arc<Self>,
+        error: BackendError,
+        files: Option<Fingerprint>,
+    ) -> impl Future<Output = ()> {
+        let failures = self.failures.fetch_add(1, Ordering::Relaxed);
+        if failures == 0 {
+            // Once for each outage; later failures are in the metrics.
+            tracing::warn!(category = error.category().as_str(), "{error}");
+        }
+        let is_configured = backoff::is_configured(error.category());
+        let mut pause = backoff::after(failures, error.category());
+        if !is_configured {
+            // Holds with a short ttl must outlive a switch-over.
+            pause = pause.min(self.patience.get(Instant::now()));
+        }
+        let error = error.with_outcome(Outcome::NotApplied);
+        self.phase
+            .send_replace(Phase::Paused(Instant::now() + pause, error));
+        async move {
+            tokio::select! {
+                () = sleep(pause) => {}
+                () = backoff::until_changed(|| self.dial.files(), files), if is_configured => {}
+            }
+            self.phase.send_replace(Phase::Down);
+        }
     }
 }
 
-impl<C> Link<C> {
-    /// Uses the connection for no new call.
-    pub(super) fn leave(&self) {
-        self.left.send_replace(true);
-    }
-
-    /// Notes that an answer arrived, so the connection is not silent.
-    pub(super) fn heard(&self) {
-        self.silent_since.lock().take();
-    }
-
-    /// Waits until the connection is left. Cancel safe.
-    pub(super) async fn is_left(&self) {
-        // The sender is this object's, so that there is no error.
-        let _ = self.left.subscribe().wait_for(|left| *left).await;
+impl<D: Dial> Clone for Link<D> {
+    fn clone(&self) -> Self {
+        Self {
+            shared: Arc::clone(&self.shared),
+            tasks: Arc::clone(&self.tasks),
+        }
     }
 }
 
-impl<C> Deref for Link<C> {
-    type Target = C;
-
-    fn deref(&self) -> &C {
-        &self.connection
-    }
+/// Whether the connection ended before the answer.
+fn is_broken(error: &BackendError) -> bool {
+    error.category() == Category::Connection && error.outcome() == Outcome::Unknown
 }

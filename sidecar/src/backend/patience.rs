@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
-/// The bounds. A healthy server answers faster than the lower one, so a connection is rarely replaced without need.
-const BOUNDS: (Duration, Duration) = (Duration::from_millis(250), Duration::from_secs(1));
+/// The shortest limit. A healthy server answers faster, so a connection is rarely replaced without need.
+pub(super) const SHORTEST: Duration = Duration::from_millis(250);
 /// The limit is this fraction of the shortest ttl in use. A hold is renewed after a third of its ttl, so the remaining
 /// time is sufficient for a new connection and several retries.
 const PARTS: u32 = 6;
@@ -15,55 +15,70 @@ const PARTS: u32 = 6;
 const MEMORY: Duration = Duration::from_secs(10);
 
 /// The limit for unanswered calls, derived from the shortest ttl of current holds.
-#[derive(Default)]
-pub(super) struct Patience(Mutex<State>);
+pub(super) struct Patience {
+    longest: Duration,
+    state: Mutex<Recent>,
+}
 
 #[derive(Default)]
-struct State {
+struct Recent {
+    /// The policy's ttl, which counts also without holds.
+    usual: Option<Duration>,
     /// The shortest ttl, and until when it counts.
     shortest: Option<(Duration, Instant)>,
-    /// The number of consecutive silent connections, and the time of the last one.
-    silences: Option<(u32, Instant)>,
+    /// When a connection last fell silent.
+    silence: Option<Instant>,
+}
+
+impl Default for Patience {
+    fn default() -> Self {
+        Self::up_to(Duration::from_secs(1))
+    }
 }
 
 impl Patience {
+    pub(super) fn up_to(longest: Duration) -> Self {
+        let state = Mutex::default();
+        Self { longest, state }
+    }
+
+    pub(super) fn set_usual(&self, ttl: Duration) {
+        self.state.lock().usual = Some(ttl);
+    }
+
     /// Records an acquire or renewal with this ttl. It counts until the ttl has passed, because the hold is renewed
     /// before that.
     pub(super) fn note(&self, ttl: Duration, now: Instant) {
-        let shortest = &mut self.state().shortest;
+        let shortest = &mut self.state.lock().shortest;
         if shortest.is_none_or(|(least, until)| ttl <= least || until <= now) {
             *shortest = Some((ttl, now + ttl));
         }
     }
 
-    /// Records that a silent connection was replaced. The limit of the next one doubles, so that a slow server or
+    /// Records that a silent connection was replaced. The limit is twice as long for a while, so that a slow server or
     /// machine is not overloaded with new connections.
     pub(super) fn ran_out(&self, now: Instant) {
-        let mut state = self.state();
-        state.silences = Some((state.recent_silences(now) + 1, now));
+        self.state.lock().silence = Some(now);
+    }
+
+    /// The shortest ttl in use; [`Duration::MAX`] if there is none.
+    pub(super) fn shortest_ttl(&self, now: Instant) -> Duration {
+        let state = self.state.lock();
+        let noted = state.shortest.filter(|(_, until)| *until > now);
+        let ttls = noted.map(|(ttl, _)| ttl).into_iter().chain(state.usual);
+        ttls.min().unwrap_or(Duration::MAX)
     }
 
     pub(super) fn get(&self, now: Instant) -> Duration {
-        let state = self.state();
-        let patience = match state.shortest {
-            Some((ttl, until)) if until > now => (ttl / PARTS).max(BOUNDS.0),
-            _ => BOUNDS.1,
-        };
-        let factor = 2_u32.saturating_pow(state.recent_silences(now));
-        patience.saturating_mul(factor).min(BOUNDS.1)
-    }
-
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.0.lock()
-    }
-}
-
-impl State {
-    fn recent_silences(&self, now: Instant) -> u32 {
-        match self.silences {
-            Some((count, last)) if last + MEMORY > now => count,
-            _ => 0,
-        }
+        let patience = (self.shortest_ttl(now) / PARTS).max(SHORTEST);
+        let was_silent = self
+            .state
+            .lock()
+            .silence
+            .is_some_and(|at| now < at + MEMORY);
+        patience
+            .saturating_mul(1 + u32::from(was_silent))
+            .min(self.longest)
     }
 }
 
@@ -84,7 +99,7 @@ mod tests {
         assert_eq!(patience.get(start + seconds(4)), seconds(3) / 6);
         assert_eq!(patience.get(start + seconds(5)), seconds(1));
         patience.note(Duration::from_millis(100), start + seconds(5));
-        assert_eq!(patience.get(start + seconds(5)), BOUNDS.0);
+        assert_eq!(patience.get(start + seconds(5)), SHORTEST);
     }
 
     #[test]
@@ -93,7 +108,7 @@ mod tests {
         let patience = Patience::default();
         patience.note(Duration::from_secs(100), start);
         patience.note(Duration::from_millis(1_800), start);
-        for expected in [300, 600, 1_000, 1_000] {
+        for expected in [300, 600, 600] {
             assert_eq!(patience.get(start), Duration::from_millis(expected));
             patience.ran_out(start);
         }

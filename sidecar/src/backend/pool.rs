@@ -1,4 +1,4 @@
-//! Connections to an HTTP server, which are pooled, and replaced together.
+//! Connections to an HTTP server, which a client pools. For a [link](super::link), the client is the connection.
 //!
 //! A connection carries one request at a time, and TCP detects a dead peer too late. So when a request ends without an answer, all
 //! connections of the same age are discarded: the cause (a proxy, a firewall, a node) usually affects all of them. The same holds for an
@@ -19,95 +19,36 @@ use pawl_lock::{
     BackendError,
     backend::{Category, Outcome},
 };
-use tokio::{sync::watch, time::timeout};
+use tokio::time::timeout;
 use tower::BoxError;
+
+use super::link::Open;
 
 /// The limit for a request. The calls for keys have shorter ones; background work has only this one.
 const MAX_CALL: Duration = Duration::from_secs(10);
 /// The most bytes of an answer. The largest one is a page of a list.
 const MAX_ANSWER: usize = 32 << 20;
 
-/// A client with the connections to one server, made on demand.
-pub(super) struct Pool<C>(watch::Sender<(u64, Option<C>)>);
-
-/// A client in use. Its connections are discarded when this is dropped, unless they have proven to work.
-pub(super) struct Pooled<'a, C> {
-    pub(super) client: C,
-    pub(super) is_well: bool,
-    pool: &'a Pool<C>,
-    generation: u64,
-}
-
-impl<C: Clone> Pool<C> {
-    pub(super) fn new() -> Self {
-        Self(watch::Sender::new((0, None)))
+/// Sends a request with the client of a link, and reads the whole answer. The client is left unless it has proven to work.
+pub(super) async fn exchange<C, B, E>(
+    client: &Open<C>,
+    sent: impl Future<Output = Result<Response<B>, E>>,
+) -> Result<Response<Bytes>, BoxError>
+where
+    B: Body<Error: Into<BoxError>>,
+    E: Into<BoxError>,
+{
+    let unproven = client.leave_on_drop();
+    let answer = timeout(MAX_CALL, async {
+        let (head, body) = sent.await.map_err(Into::into)?.into_parts();
+        let body = Limited::new(body, MAX_ANSWER).collect().await?;
+        Ok::<_, BoxError>(Response::from_parts(head, body.to_bytes()))
+    });
+    let answer = answer.await??;
+    if !answer.status().is_server_error() {
+        unproven.disarm();
     }
-
-    /// The client. `make` is awaited only if there is none.
-    pub(super) async fn get(
-        &self,
-        make: impl Future<Output = Result<C, BackendError>>,
-    ) -> Result<Pooled<'_, C>, BackendError> {
-        let (generation, client) = self.0.borrow().clone();
-        let client = match client {
-            Some(client) => client,
-            None => {
-                let made = make.await?;
-                self.0
-                    .send_modify(|(_, client)| *client = Some(made.clone()));
-                made
-            }
-        };
-        Ok(Pooled {
-            client,
-            is_well: false,
-            pool: self,
-            generation,
-        })
-    }
-}
-
-impl<C> Pooled<'_, C> {
-    /// Sends a request, and reads the whole answer.
-    pub(super) async fn exchange<B, E, F>(
-        mut self,
-        send: impl FnOnce(C) -> F,
-    ) -> Result<Response<Bytes>, BoxError>
-    where
-        C: Clone,
-        B: Body<Error: Into<BoxError>>,
-        E: Into<BoxError>,
-        F: Future<Output = Result<Response<B>, E>>,
-    {
-        let sent = send(self.client.clone());
-        let answer = timeout(MAX_CALL, async {
-            let (head, body) = sent.await.map_err(Into::into)?.into_parts();
-            let body = Limited::new(body, MAX_ANSWER).collect().await?;
-            Ok::<_, BoxError>(Response::from_parts(head, body.to_bytes()))
-        });
-        let answer = answer.await??;
-        self.is_well = !answer.status().is_server_error();
-        Ok(answer)
-    }
-
-    /// Waits until the connections of this client are discarded. Cancel safe.
-    pub(super) async fn is_left(&self) {
-        let mut current = self.pool.0.subscribe();
-        // The sender belongs to the pool, so there is no error.
-        drop(
-            current
-                .wait_for(|(generation, _)| *generation != self.generation)
-                .await,
-        );
-    }
-}
-
-impl<C> Drop for Pooled<'_, C> {
-    fn drop(&mut self) {
-        if !self.is_well && self.pool.0.borrow().0 == self.generation {
-            self.pool.0.send_replace((self.generation + 1, None));
-        }
-    }
+    Ok(answer)
 }
 
 /// Opens connections that the kernel probes while they are idle.

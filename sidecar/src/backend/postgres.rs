@@ -1,16 +1,13 @@
 //! The backend `postgres`, in two modes with the same tables and functions.
 //!
 //! # Holds
-//! **A hold is a row, in both modes.** It lasts until its sidecar releases it or the server's clock reaches its expiry, whatever
-//! happens to the session that requested it. Any session of the same sidecar can renew and release it. A sidecar never ends the
-//! session of another one.
+//! **A hold is a row, in both modes.** It lasts until its sidecar releases it or the server's clock reaches its end, whatever
+//! happens to the session that requested it. Any session of the same sidecar can renew and release it. One heartbeat row extends all
+//! exclusive holds of a sidecar ([`renewals`]).
 //!
-//! * **Advisory**: one pinned connection is a *session* at the server. For each hold it also takes the key's advisory lock if that
-//!   is free, and tries again with each renewal, so that `pg_locks` shows the hold. A session may keep the advisory lock of a key
-//!   whose hold has expired, because its sidecar is stopped or cut off. That does not block the key: the next holder has the row
-//!   alone. Only a session that is missing in the tables blocks it, because the tables may have been dropped while it had a hold.
-//!   Commits are asynchronous: see Epochs.
-//! * **Row**: the row alone, committed durably. It needs no session, so it works through a transaction pooler.
+//! The modes differ in two things:
+//! * **Advisory** commits asynchronously (see Epochs), and its session shows the holds in `pg_locks` ([`advisory`]).
+//! * **Row** commits durably. It needs no session, so it works through a transaction pooler.
 //!
 //! # Invariants
 //! * Every call is one statement, and so one transaction and one round trip. It locks the key's row first, which serializes the
@@ -29,10 +26,6 @@
 //! A server that crashed, a standby that was promoted, and restored tables may lack grants. Then nothing is granted until every hold
 //! that can have been lost has expired: see `schema/epochs.sql`. A clean restart causes no such pause.
 //!
-//! # Silence
-//! A connection without an answer for an eighth of the shortest ttl is probed, and replaced after another eighth ([`silence`]). The
-//! holds are renewed over the new connection, long before their deadline.
-//!
 //! # Must not depend on
 //! A `LockPolicy`; session state in mode Row.
 
@@ -43,18 +36,18 @@ use std::{
 };
 
 use pawl_lock::{
-    Backend, BackendError, FencingToken, Instant, Key, Ttl,
+    Backend, BackendError, FencingToken, Key, Ttl,
     backend::{
-        AbandonRequest, Abandoned, AcquireRequest, Acquired, Events, FenceVerdict, Finding,
-        Inspection, Profile, ReleaseRequest, Released, RenewRequest, Renewed,
+        AbandonRequest, Abandoned, AcquireRequest, Acquired, Category, Events, FenceVerdict,
+        Finding, Inspection, Profile, ReleaseRequest, Released, RenewRequest, Renewed,
     },
 };
+use tokio::sync::Notify;
 
-use advisory::Call;
 use common::Common;
 use errors::Failure;
 use holds::Holds;
-use link::Link;
+use open::{Dialler, Link};
 use renewals::Renewals;
 
 pub use config::{
@@ -70,20 +63,18 @@ mod clock;
 mod cluster;
 mod common;
 mod config;
+mod connect;
 mod connection;
 mod endpoint;
 mod errors;
+mod held;
 mod history;
 mod holds;
 mod key;
-mod link;
 mod open;
-mod pace;
 mod probe;
 mod renewals;
 mod schema;
-mod silence;
-mod unlock;
 mod upkeep;
 
 /// The number of connections in mode Row. With one, each call would wait for the commits of all earlier ones.
@@ -92,131 +83,108 @@ const ROW_CONNECTIONS: usize = 2;
 /// The backend for one scope. Dropping it closes its connections.
 pub struct Postgres {
     common: Arc<Common>,
-    links: Vec<Arc<Link>>,
-    /// The acquires and releases over each link.
+    /// The acquires and releases over each connection.
     holds: Vec<Holds>,
-    /// The renewals over each link.
-    renewals: Vec<Renewals>,
+    renewals: Renewals,
+    max_ttl_raised: Notify,
 }
 
 impl Postgres {
-    /// Creates a backend and starts to connect in the background.
-    ///
-    /// Must be called within a tokio runtime.
+    /// Creates a backend that connects at its first call.
     pub fn new(config: PostgresConfig) -> Self {
         let connections = match config.mode {
             PostgresMode::Advisory => 1,
             PostgresMode::Row => ROW_CONNECTIONS,
         };
         let common = Arc::new(Common::new(config));
-        let link = |index| Arc::new(Link::start(common.clone(), index == 0));
-        let links: Vec<_> = (0..connections).map(link).collect();
-        let renewals = links.iter().map(|link| Renewals::new(&common, link));
-        let holds = links.iter().map(|link| Holds::new(&common, link));
+        let holds = (0..connections).map(|index| {
+            let dialler = Dialler {
+                common: Arc::clone(&common),
+                listens: index == 0,
+            };
+            Holds::new(Link::to(dialler, Arc::clone(&common.patience)))
+        });
+        let holds: Vec<_> = holds.collect();
         Self {
-            holds: holds.collect(),
-            renewals: renewals.collect(),
-            links,
+            renewals: Renewals::new(holds[0].link.clone()),
+            holds,
+            max_ttl_raised: Notify::new(),
             common,
         }
     }
 
-    fn now(&self) -> Instant {
-        self.common.config.clock.now()
+    /// The connection for notifications, renewals and background work.
+    fn first(&self) -> &Link {
+        &self.holds[0].link
     }
 
-    /// The connection for a key. It is always the same one, so that the calls of a key arrive in order.
-    fn link(&self, key: &Key) -> &Link {
-        &self.links[self.index(key)]
-    }
-
-    fn index(&self, key: &Key) -> usize {
+    /// The connection for a key. It is always the same one, so that its acquires and releases arrive in order.
+    fn holds(&self, key: &Key) -> &Holds {
         let hash = BuildHasherDefault::<DefaultHasher>::default().hash_one(key);
-        let links = u64::try_from(self.links.len()).unwrap_or(1);
-        usize::try_from(hash % links).unwrap_or(0)
+        &self.holds[usize::from(hash.to_le_bytes()[0]) % self.holds.len()]
     }
 
     async fn acquire(&self, request: &AcquireRequest) -> Result<Acquired, BackendError> {
-        self.holds[self.index(&request.key)].acquire(request).await
+        self.holds(&request.key).acquire(request).await
     }
 
     async fn renew(&self, request: &RenewRequest) -> Result<Renewed, BackendError> {
-        self.renewals[self.index(&request.key)].renew(request).await
+        self.renewals.renew(request).await
     }
 
     async fn release(&self, request: &ReleaseRequest) -> Result<Released, BackendError> {
-        let late = self.common.repeated.lock().remove(&request.hold);
-        let late = late.map(|until| until.saturating_since(self.now()));
-        let mut released = if let Some(ttl) = late.and_then(|late| Ttl::try_new(late).ok()) {
-            self.abandon(&AbandonRequest {
-                key: request.key.clone(),
-                hold: request.hold,
-                mode: request.mode,
-                ttl,
-            })
-            .await?;
-            // An abandonment does not report the owner, but the last renewal confirmed the hold.
-            Released {
-                was_owner: true,
-                next: None,
-            }
-        } else {
-            let holds = &self.holds[self.index(&request.key)];
-            holds.release(request).await?
-        };
-        if let (Some(next), None) = (&request.next, &released.next) {
-            released.next = Some(self.acquire(next).await?);
-        }
-        Ok(released)
+        self.holds(&request.key).release(request).await
     }
 
     async fn abandon(&self, request: &AbandonRequest) -> Result<Abandoned, BackendError> {
-        let live = self.link(&request.key).for_call().await?;
-        // Dropped without `answered()` on purpose: a failed attempt may have left an advisory lock without a row.
-        let _unanswered = Call::new(live.session.as_ref(), &request.key, self.now());
-        let answer = self
-            .common
-            .calls
-            .abandon(self.common.caller(&live), request)
-            .await;
-        self.common.take(&live, answer)?;
+        self.holds(&request.key).abandon(request).await?;
         Ok(Abandoned::Settled)
     }
 
     async fn inspect(&self, key: &Key) -> Result<Inspection, BackendError> {
-        let live = self.link(key).for_call().await?;
-        let caller = self.common.caller(&live);
-        let inspected = self.common.calls.inspect(caller, key).await;
-        inspected.map_err(|failure| self.common.fail(failure))
+        let link = &self.holds(key).link;
+        let asked = link.ask(|connection| async move { connection.inspect(key).await });
+        Ok(asked.await?.answer)
     }
 
     async fn fence(&self, key: &Key, token: FencingToken) -> Result<FenceVerdict, BackendError> {
-        let live = self.link(key).for_call().await?;
-        let caller = self.common.caller(&live);
-        let fenced = self.common.calls.fence(caller, key, token).await;
-        fenced.map_err(|failure| self.common.fail(failure))
+        let link = &self.holds(key).link;
+        let asked = link.ask(|connection| async move { connection.fence(key, token).await });
+        Ok(asked.await?.answer)
     }
 
     async fn check(&self) -> Result<Vec<Finding>, BackendError> {
-        let config = &self.common.config;
-        let live = match self.links[0].live().await {
-            Ok(live) => live,
-            Err(failure) => {
-                return match &*failure {
-                    Failure::Unsafe(finding) => Ok(vec![finding.clone()]),
-                    failure => Err(failure.unsent(&config.endpoint.to_string())),
-                };
+        let common = &self.common;
+        let connection = match self.first().connection().await {
+            Err(error) if error.category() == Category::Unsafe => {
+                let reason = error.reason().ok_or_else(|| error.clone())?;
+                let message = error.to_string();
+                return Ok(vec![Finding {
+                    reason,
+                    is_fatal: true,
+                    message,
+                }]);
             }
+            connection => connection?,
         };
-        let facts = probe::facts(&live.client, &config.schema).await;
-        let facts = facts.map_err(|failure| self.common.fail(failure))?;
-        if facts.is_read_only {
-            live.close.cancel();
-            return Err(Failure::ReadOnly.unsent(&config.endpoint.to_string()));
+        let rows = connection
+            .query(&probe::facts_sql(&common.config.schema))
+            .await?;
+        let facts = probe::read_facts(&rows).map_err(|failure| common.fail(failure))?;
+        if facts.is_read_only || !facts.has_tables {
+            // The next connection finds the primary, or creates the tables.
+            connection.leave();
+            let why = if facts.has_tables {
+                Failure::ReadOnly
+            } else {
+                Failure::Gone
+            };
+            return Err(common.fail(why));
         }
-        let mut findings = probe::findings(&facts, live.is_pooled, config.mode);
-        let connections: Vec<_> = self.links.iter().filter_map(|link| link.up()).collect();
-        findings.extend(cluster::check(&self.common, &connections).await);
+        let mut findings = probe::findings(&facts, connection.is_pooled, common.config.mode);
+        let connections = self.holds.iter().filter_map(|holds| holds.link.current());
+        let connections: Vec<_> = connections.collect();
+        findings.extend(cluster::check(common, &connections).await);
         Ok(findings)
     }
 }
@@ -229,7 +197,14 @@ impl Backend for Postgres {
     forward_calls!();
 
     fn set_times(&self, ttl: Ttl, max_ttl: Ttl) {
-        self.common.pace.set(ttl, max_ttl);
+        if self.common.set_times(ttl, max_ttl) {
+            self.max_ttl_raised.notify_one();
+        }
+    }
+
+    fn disconnect(&self) -> bool {
+        self.holds.iter().for_each(|holds| holds.link.disconnect());
+        true
     }
 
     fn run(self: Arc<Self>, events: Arc<dyn Events>) -> Pin<Box<dyn Future<Output = ()> + Send>> {

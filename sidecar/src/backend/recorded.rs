@@ -62,6 +62,8 @@ pub struct Recorded<S> {
     calls: Semaphore,
     /// One beat at a time for each ttl, which all renewals share that wait for it.
     beating: Mutex<HashMap<Duration, Arc<tokio::sync::Mutex<()>>>>,
+    /// When the next sweep is due; locked during one. It outlasts [`Backend::disconnect`], or a sidecar that rarely locks would never sweep.
+    next_sweep: tokio::sync::Mutex<Option<tokio::time::Instant>>,
 }
 
 impl<S: Store> Recorded<S> {
@@ -72,6 +74,7 @@ impl<S: Store> Recorded<S> {
             cache: Cache::new(clock, !S::IS_LOCAL),
             calls: Semaphore::new(S::MAX_CALLS),
             beating: Mutex::default(),
+            next_sweep: tokio::sync::Mutex::default(),
         }
     }
 
@@ -396,6 +399,15 @@ impl<S: Store> Backend for Recorded<S> {
 
     fn set_times(&self, ttl: Ttl, max_ttl: Ttl) {
         self.store.set_times(ttl, max_ttl);
+    }
+
+    fn disconnect(&self) -> bool {
+        let is_sweeping = self.next_sweep.try_lock().is_err();
+        let is_idle = !S::IS_LOCAL && !is_sweeping && !self.cache.has_work();
+        if is_idle {
+            self.store.disconnect();
+        }
+        is_idle
     }
 
     fn run(self: Arc<Self>, events: Arc<dyn Events>) -> Pin<Box<dyn Future<Output = ()> + Send>> {

@@ -103,6 +103,7 @@ impl Redlock {
     }
 
     async fn acquire(&self, request: &AcquireRequest) -> Result<Acquired, BackendError> {
+        self.nodes.reconnected().await;
         let answer = attempt(&self.nodes, None, request).await?;
         Ok(answer.next.unwrap_or(Acquired::Busy(Busy::default())))
     }
@@ -123,14 +124,17 @@ impl Redlock {
     }
 
     async fn inspect(&self, key: &Key) -> Result<Inspection, BackendError> {
+        self.nodes.reconnected().await;
         reading::inspect(&self.nodes, key).await
     }
 
     async fn fence(&self, key: &Key, token: FencingToken) -> Result<FenceVerdict, BackendError> {
+        self.nodes.reconnected().await;
         reading::fence(&self.nodes, key, token).await
     }
 
     async fn check(&self) -> Result<Vec<Finding>, BackendError> {
+        self.nodes.reconnected().await;
         reading::check(&self.nodes).await
     }
 }
@@ -155,6 +159,10 @@ impl Backend for Redlock {
     }
 
     forward_calls!();
+
+    fn disconnect(&self) -> bool {
+        self.nodes.disconnect()
+    }
 
     fn set_times(&self, _: Ttl, max_ttl: Ttl) {
         self.nodes.longest.set(max_ttl);

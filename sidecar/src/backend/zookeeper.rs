@@ -19,7 +19,7 @@ use pawl_lock::{
 use super::{
     Login, Scope, Source,
     backoff::FilesVersion,
-    link::{Link, Links},
+    link::{Link, Open},
     recorded::{
         Recorded,
         cache::Cache,
@@ -69,7 +69,7 @@ pub type Zookeeper = Recorded<ZookeeperStore>;
 
 /// The records of one scope in an ensemble.
 pub struct ZookeeperStore {
-    links: Links<Ensemble>,
+    link: Link<Ensemble>,
     /// The records that are watched on the connection in use, by their paths.
     watched: Mutex<HashMap<String, Name>>,
 }
@@ -88,33 +88,33 @@ impl Zookeeper {
             .replace(':', "%3A")
             .replace('@', "%40");
         let (root, clock) = (format!("{}/{scope}", config.chroot), config.clock.clone());
-        let links = Links::new(Ensemble { config, root });
+        let link = Link::to(Ensemble { config, root }, Arc::default());
         let watched = Mutex::default();
-        Self::new(ZookeeperStore { links, watched }, clock)
+        Self::new(ZookeeperStore { link, watched }, clock)
     }
 }
 
 impl ZookeeperStore {
     fn root(&self) -> String {
-        self.links.dial.root.clone()
+        self.link.dial().root.clone()
     }
 
     fn path(&self, name: &Name) -> String {
-        let Ensemble { config, root } = &self.links.dial;
+        let Ensemble { config, root } = self.link.dial();
         let short = name.short(&config.scope);
         let shard = short.chars().last().filter(char::is_ascii_hexdigit);
         format!("{root}/{}/{short}", shard.unwrap_or('0'))
     }
 
-    async fn call(&self, link: &Link<Session>, ops: Vec<Op>) -> Result<Replies, BackendError> {
-        let answer = self.links.answered(link, link.connection.call(ops)).await;
+    async fn call(&self, link: &Open<Session>, ops: Vec<Op>) -> Result<Replies, BackendError> {
+        let answer = self.link.answered(link, link.connection.call(ops)).await;
         answer.unwrap_or_else(|| Err(errors::broken(&link.connection.server)))
     }
 
     /// Reads a record after another operation on its path.
     async fn read_after(
         &self,
-        link: &Link<Session>,
+        link: &Open<Session>,
         first: fn(String) -> Op,
         name: &Name,
     ) -> Result<Option<Stored>, BackendError> {
@@ -125,7 +125,7 @@ impl ZookeeperStore {
 
     fn note_root(
         &self,
-        link: &Link<Session>,
+        link: &Open<Session>,
         reply: Option<Result<Reply, Code>>,
     ) -> Result<Root, BackendError> {
         // The next connection creates the node anew, or logs in with a new password.
@@ -135,7 +135,7 @@ impl ZookeeperStore {
 
     /// Reports changes until the connection ends. A watch reports one change, so it is set again with each read.
     async fn watch_once(&self, cache: &Cache, failures: &mut u32) -> Result<(), BackendError> {
-        let link = &*self.links.link().await?;
+        let link = &*self.link.connection().await?;
         let mut changes = link.connection.changes.lock().await;
         cache.forget();
         let (watched, mut reads) = (&self.watched, FuturesUnordered::new());
@@ -173,7 +173,7 @@ impl Store for ZookeeperStore {
     const MAX_CALLS: usize = 512;
 
     fn note_ttl(&self, ttl: Duration) {
-        self.links.note_ttl(ttl);
+        self.link.note(ttl);
     }
 
     // A server sends the notification of a change before the answer to any later write, such as a beat.
@@ -186,12 +186,12 @@ impl Store for ZookeeperStore {
     }
 
     async fn read(&self, name: &Name) -> Result<Option<Stored>, BackendError> {
-        let link = self.links.link().await?;
+        let link = self.link.connection().await?;
         self.read_after(&link, Op::Sync, name).await
     }
 
     async fn write(&self, put: Put<'_>) -> Result<Written, BackendError> {
-        let link = self.links.link().await?;
+        let link = self.link.connection().await?;
         let (root, path, data) = (link.root(), self.path(put.name), put.value);
         let (write, next) = match put.version.map(|version| link.node_version(root, version)) {
             Some(Some(version)) => (
@@ -239,11 +239,11 @@ impl Store for ZookeeperStore {
     }
 
     async fn floor(&self) -> Result<u64, BackendError> {
-        Ok(self.links.link().await?.root().floor)
+        Ok(self.link.connection().await?.root().floor)
     }
 
     fn wall(&self) -> i64 {
-        self.links.dial.config.clock.wall().unix_millis()
+        self.link.dial().config.clock.wall().unix_millis()
     }
 
     async fn watch(&self, cache: &Cache) {
@@ -256,7 +256,7 @@ impl Store for ZookeeperStore {
     }
 
     async fn list(&self, from: Option<String>) -> Result<Page, BackendError> {
-        let link = self.links.link().await?;
+        let link = self.link.connection().await?;
         let shard: u32 = from.and_then(|from| from.parse().ok()).unwrap_or(0);
         let folder = format!("{}/{shard:x}", self.root());
         let ops = vec![Op::Children(folder.clone()), Op::GetData(self.root())];
@@ -271,7 +271,8 @@ impl Store for ZookeeperStore {
                 let replies = self.call(&link, reads.collect()).await?;
                 records.extend(batch.iter().zip(replies).filter_map(|(child, reply)| {
                     let stored = link.stored(root, &folder, Some(reply)).ok()??;
-                    let name = Name::of_short(&self.links.dial.config.scope, child, &stored.value)?;
+                    let name =
+                        Name::of_short(&self.link.dial().config.scope, child, &stored.value)?;
                     Some((name, stored))
                 }));
             }
@@ -281,7 +282,7 @@ impl Store for ZookeeperStore {
     }
 
     async fn delete(&self, records: Vec<(Name, Version)>, floor: u64) -> Result<(), BackendError> {
-        let link = self.links.link().await?;
+        let link = self.link.connection().await?;
         let root = link.root();
         // The versions stay valid as long as the scope's node is changed by these deletions alone.
         let mut version = root.version;
@@ -303,7 +304,12 @@ impl Store for ZookeeperStore {
     }
 
     fn unused_after(&self) -> Duration {
-        self.links.dial.config.unused_after
+        self.link.dial().config.unused_after
+    }
+
+    fn disconnect(&self) {
+        self.link.disconnect();
+        self.watched.lock().clear();
     }
 
     async fn check(&self) -> Result<Vec<Finding>, BackendError> {

@@ -5,6 +5,7 @@ mod cluster;
 mod helpers;
 mod holds;
 mod limits;
+mod pulses;
 mod recovery;
 mod sessions;
 mod setup;

@@ -23,10 +23,12 @@ use pawl_lock::{
     BackendError,
     backend::{Category, Outcome},
 };
+use tokio_util::sync::CancellationToken;
 
 use crate::backend::{
     Source,
-    pool::{self, Pool},
+    link::{Dial, Link},
+    pool,
 };
 
 /// How long an idle connection is kept. S3 closes one after some seconds, and a write that meets this has an unknown outcome.
@@ -41,16 +43,24 @@ tokio::task_local! {
 
 #[derive(Clone)]
 pub(super) struct Transport {
-    pool: Arc<Pool<Http>>,
-    tls: Source<Arc<rustls::ClientConfig>>,
+    link: Link<Clients>,
     bucket: String,
+}
+
+struct Clients(Source<Arc<rustls::ClientConfig>>);
+
+impl Dial for Clients {
+    type Connection = Http;
+
+    async fn dial(&self, _: usize, _: &CancellationToken) -> Result<Http, BackendError> {
+        Ok(pool::builder(IDLE).build((pool::tcp(), self.0()?).into()))
+    }
 }
 
 impl Transport {
     pub(super) fn new(tls: Source<Arc<rustls::ClientConfig>>, bucket: &str) -> Self {
         Self {
-            pool: Arc::new(Pool::new()),
-            tls,
+            link: Link::to(Clients(tls), Arc::default()),
             bucket: bucket.to_owned(),
         }
     }
@@ -73,20 +83,15 @@ impl Transport {
         } else {
             format!("{host}, which is asked for the pod's identity (or set credentialsSecretRef),")
         };
-        let make = async { Ok(pool::builder(IDLE).build((pool::tcp(), (self.tls)()?).into())) };
-        let answer = self
-            .pool
-            .get(make)
-            .await?
-            .exchange(|client| request_on(client, request))
-            .await;
+        let client = self.link.connection().await?;
+        let answer = pool::exchange(&client, request_on(&client, request)).await;
         let answer = answer.map_err(|error| pool::unanswered(&server, &*error, tls_explanation))?;
         refusal(&server, is_bucket, &answer).map_or(Ok(answer), Err)
     }
 }
 
 async fn request_on(
-    client: Http,
+    client: &Http,
     mut request: HttpRequest,
 ) -> Result<Response<Incoming>, legacy::Error> {
     let written_on = (request.method() == Method::PUT).then(|| capture_connection(&mut request));

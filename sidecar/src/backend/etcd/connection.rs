@@ -13,6 +13,7 @@ use pawl_kit::secrets::Fingerprint;
 use pawl_lock::{BackendError, Instant, backend::Category};
 use prost::Message;
 use tokio::{task::JoinSet, time::timeout};
+use tokio_util::sync::CancellationToken;
 use tonic::{Request, Status, Streaming, body::Body, client::Grpc, metadata::AsciiMetadataValue};
 use tonic_prost::ProstCodec;
 
@@ -24,11 +25,11 @@ use super::{
 };
 use crate::backend::{
     backoff,
-    link::{self, Dial, Links},
+    link::{self, Dial, Open},
 };
 
-pub(super) type Connections = Links<Cluster>;
-pub(super) type Link = link::Link<Connection>;
+pub(super) type Connections = link::Link<Cluster>;
+pub(super) type Link = Open<Connection>;
 
 /// The members, and the access to them.
 pub(super) struct Cluster {
@@ -78,14 +79,19 @@ impl Dial for Cluster {
         (self.config.files)()
     }
 
-    async fn dial(&self, member: usize, limit: Duration) -> Result<Connection, BackendError> {
+    async fn dial(
+        &self,
+        member: usize,
+        left: &CancellationToken,
+    ) -> Result<Connection, BackendError> {
+        let limit = link::step(self.members());
         let endpoint = self.endpoints[member].clone();
         let tls = self.config.tls.as_ref().map(|tls| tls()).transpose()?;
         let Dialled {
             sender,
             about,
             driver,
-        } = endpoint.dial(tls.as_ref(), limit).await?;
+        } = endpoint.dial(tls.as_ref(), limit, left).await?;
         let connection = Connection {
             channel: Channel(sender),
             endpoint,
@@ -98,13 +104,14 @@ impl Dial for Cluster {
         connection.log_in(&self.config, limit).await?;
         Ok(connection)
     }
-
-    fn is_closed(connection: &Connection) -> bool {
-        connection.channel.0.is_closed()
-    }
 }
 
 impl Connections {
+    /// The limit for each step of making a connection.
+    pub(super) fn step(&self) -> Duration {
+        link::step(self.dial().members())
+    }
+
     /// Calls a method once. It is repeated only after the server refused an old login.
     pub(super) async fn call_on<M, R>(
         &self,
@@ -150,11 +157,11 @@ impl Connections {
         if link.token() != used {
             return Ok(());
         }
-        let logged_in = link.log_in(&self.dial.config, self.step()).await;
+        let logged_in = link.log_in(&self.dial().config, self.step()).await;
         logged_in.inspect_err(|error| {
             link.leave();
             if backoff::is_configured(error.category()) {
-                self.failed(error);
+                self.failed(link, error);
             }
         })
     }

@@ -15,6 +15,7 @@ use tokio::{
     time::timeout,
 };
 use tokio_rustls::TlsConnector;
+use tokio_util::sync::CancellationToken;
 
 use super::errors::{self, connecting};
 
@@ -92,6 +93,7 @@ impl Endpoint {
         &self,
         tls: Option<&Arc<rustls::ClientConfig>>,
         limit: Duration,
+        left: &CancellationToken,
     ) -> Result<Dialled, BackendError> {
         let dialled = timeout(limit, async {
             let about = self.ask(tls).await?;
@@ -104,7 +106,9 @@ impl Endpoint {
                 .await
                 .map_err(|error| self.failed(&error))?;
             let mut driver = JoinSet::new();
+            let ends = left.clone().drop_guard();
             driver.spawn(async move {
+                let _ends = ends;
                 if let Err(error) = connection.await {
                     tracing::debug!(%error, "a connection to etcd ended");
                 }

@@ -29,11 +29,11 @@ impl Reads {
     /// Reads a range, with the header of the answer. Linearizable.
     pub(super) async fn read(
         &self,
-        connections: &Arc<Connections>,
+        connections: &Connections,
         link: &Arc<Link>,
         range: RangeRequest,
     ) -> Answer {
-        let (connections, link) = (Arc::clone(connections), Arc::clone(link));
+        let (connections, link) = (connections.clone(), Arc::clone(link));
         let answer = self.0.ask(range, |ranges| async move {
             read_all(&connections, &link, ranges).await
         });

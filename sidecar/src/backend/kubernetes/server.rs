@@ -11,6 +11,7 @@ use kube::{
 use pawl_lock::{BackendError, backend::Category};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
+use tokio_util::sync::CancellationToken;
 use tower::{BoxError, ServiceBuilder};
 
 use super::{
@@ -18,26 +19,24 @@ use super::{
     budget::URGENT_WAIT,
     errors::{self, Operation},
 };
-use crate::backend::{
-    pool::{self, Pooled},
-    recorded::store::Page,
-};
+use crate::backend::{link::Dial, pool, recorded::store::Page};
+
+impl Dial for ApiAccess {
+    /// It reloads tokens and certificates from their files when they change.
+    type Connection = Client;
+
+    async fn dial(&self, _: usize, _: &CancellationToken) -> Result<Client, BackendError> {
+        let config = match self {
+            Self::Given(config) => (**config).clone(),
+            Self::Inferred => Config::infer()
+                .await
+                .map_err(|error| errors::no_access(&error))?,
+        };
+        connect(config).map_err(|error| errors::no_access(&error))
+    }
+}
 
 impl KubernetesStore {
-    /// The client. It reloads tokens and certificates from their files when they change.
-    pub(super) async fn client(&self) -> Result<Pooled<'_, Client>, BackendError> {
-        let make = async {
-            let config = match &self.config.access {
-                ApiAccess::Given(config) => (**config).clone(),
-                ApiAccess::Inferred => Box::pin(Config::infer())
-                    .await
-                    .map_err(|error| errors::no_access(&error))?,
-            };
-            connect(config).map_err(|error| errors::no_access(&error))
-        };
-        self.pool.get(make).await
-    }
-
     pub(super) fn url(&self, path: &str) -> String {
         format!(
             "/apis/coordination.k8s.io/v1/namespaces/{}/leases{path}",
@@ -73,8 +72,8 @@ impl KubernetesStore {
             .header(header::CONTENT_TYPE, "application/json")
             .body(body)
             .map_err(errors::not_a_request)?;
-        let send = |client: Client| async move { client.send(request).await };
-        let answer = self.client().await?.exchange(send).await;
+        let client = self.link.connection().await?;
+        let answer = pool::exchange(&client, client.send(request)).await;
         let answer = answer.map_err(|error| errors::unanswered(&*error))?;
         let pause = answer.headers().get(header::RETRY_AFTER);
         if let Some(seconds) = pause.and_then(|pause| pause.to_str().ok()?.parse().ok()) {

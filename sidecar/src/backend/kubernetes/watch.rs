@@ -112,8 +112,7 @@ impl KubernetesStore {
         if *failures > 0 {
             cache.resync();
         }
-        let mut pooled = self.client().await?;
-        pooled.is_well = true;
+        let client = self.link.connection().await?;
         let url = self.url(&format!(
             "?watch=true&{query}&resourceVersion={version}&timeoutSeconds=290"
         ));
@@ -121,7 +120,7 @@ impl KubernetesStore {
             .body(Vec::new())
             .map_err(errors::not_a_request)?;
         let report = async {
-            let mut events = pin!(pooled.client.request_events::<Lease>(request).await?);
+            let mut events = pin!(client.request_events::<Lease>(request).await?);
             while let Some(event) = events.try_next().await? {
                 let (lease, exists) = match event {
                     WatchEvent::Added(lease) | WatchEvent::Modified(lease) => (lease, true),
@@ -141,7 +140,7 @@ impl KubernetesStore {
                 kube::Error::Api(status) if status.code < 500 => BackendError::refused(Category::Config, status.message),
                 error => errors::unanswered(&error),
             }),
-            () = pooled.is_left() => Ok(()),
+            () = client.is_left() => Ok(()),
             () = sleep(LONGEST) => Ok(()),
         }
     }

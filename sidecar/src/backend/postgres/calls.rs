@@ -3,71 +3,79 @@
 use std::time::Duration;
 
 use pawl_lock::{
-    BackendToken, FencingToken, Instant, Key,
+    BackendError, BackendToken, FencingToken, Instant, Key,
     backend::{
         AbandonRequest, AcquireRequest, Acquired, Busy, FenceVerdict, Granted, Holder, Inspection,
-        ReleaseRequest, Released, RenewRequest, Renewed, Wanted,
+        ReleaseRequest, Released, Wanted,
     },
     lease::{Mode, Order},
 };
-use tokio_postgres::{
-    Row,
-    types::{FromSqlOwned, Type},
-};
+use serde::{Deserialize, de::DeserializeOwned};
+use serde_json::{Value, json};
+use tokio_postgres::types::Type;
 
 use super::{
-    config::SchemaName,
-    connection::{Live, Param},
+    config::PostgresMode,
+    connection::{Connection, Param},
     errors::Failure,
+    held::Pulse,
     key::{read_owner, stored, stored_owner},
 };
 
-mod groups;
-
-/// The SQL statements for one schema.
-pub(super) struct Calls {
-    acquire: Direct,
-    /// For an attempt that has asked before, so that the key is probably not free or concerns others.
-    acquire_again: String,
-    acquire_all: String,
-    renew: String,
-    renew_all: String,
-    release: Direct,
-    release_all: String,
-    release_next: String,
-    abandon: String,
-    fence: String,
-    inspect: String,
-    pub(super) unlock_unused: String,
-    pub(super) open_connection: String,
-    pub(super) end_session: String,
-    pub(super) allow_ttl: String,
-    pub(super) purge: String,
-}
-
-/// The statements of a call: for a connection of the sidecar's own, whose settings the function relies on, and for one behind a
-/// pooler.
-struct Direct {
-    direct: String,
-    pooled: String,
-}
-
-impl Direct {
-    fn over(&self, live: &Live) -> &str {
-        if live.is_pooled {
-            &self.pooled
-        } else {
-            &self.direct
-        }
-    }
-}
-
-/// The parameters that all calls of a backend share.
+/// A statement. The files in `schema/` describe its parameters and its answer.
 #[derive(Clone, Copy)]
-pub(super) struct Caller<'a> {
-    pub(super) live: &'a Live,
-    pub(super) scope: &'a str,
-    pub(super) channel: &'a str,
+pub(super) enum Call {
+    Acquire,
+    /// For an attempt whose key is probably not free, or concerns others.
+    AcquireAny,
+    AcquireAll,
+    Release,
+    ReleaseAll,
+    ReleaseAndAcquire,
+    Abandon,
+    Beat,
+    Renew,
+    Fence,
+    Inspect,
+    Show,
+    AllowTtl,
+    Purge,
+}
+
+impl Call {
+    pub(super) const COUNT: usize = Self::Purge as usize + 1;
+
+    /// The expression that it selects, and the condition that sets how it commits.
+    pub(super) fn sql(self, mode: PostgresMode) -> (String, String) {
+        const FREE: &str = "$1, $2, $3::uuid, $4, $5, $6, $7, $8";
+        let any = format!("acquire_any({FREE}, $9, $10, $11, $12, $13)");
+        let is_row = mode == PostgresMode::Row;
+        // A crash that loses a release keeps the key locked until the hold expires, which the quiet time of the next epoch includes.
+        // An abandonment is durable, because the call that it refuses may arrive after a crash.
+        let (call, is_durable) = match self {
+            Self::Acquire => (&*format!("acquire_free({FREE}), \"pawl\".{any}"), is_row),
+            Self::AcquireAny => (&*any, is_row),
+            Self::AcquireAll => ("acquire_locks($1, $2::json, $3, $4)", is_row),
+            Self::Release => ("release_lock($1, $2, $3::uuid)", false),
+            Self::ReleaseAll => ("release_locks($1, $2::json)", false),
+            Self::ReleaseAndAcquire => (
+                &*format!("release_and_acquire({FREE}, $9, $10, $11, $12, $13, $14::uuid)"),
+                is_row,
+            ),
+            Self::Abandon => ("abandon_lock($1, $2, $3::uuid, $4)", true),
+            Self::Beat => ("beat($1, $2, $3)", is_row),
+            Self::Renew => ("renew_locks($1, $2::json, $3)", is_row),
+            Self::Fence => ("fence($1, $2, $3)", true),
+            Self::Inspect => ("inspect($1, $2)", false),
+            Self::Show => ("show_holds($1, $2::json)", false),
+            Self::AllowTtl => ("allow_ttl($1)", false),
+            Self::Purge => ("purge($1)", false),
+        };
+        (
+            format!("coalesce(\"pawl\".{call})"),
+            format!("\"pawl\".commit_as({is_durable})"),
+        )
+    }
 }
 
 /// A request for a hold, and the latest instant at which it may be granted.
@@ -75,374 +83,273 @@ pub(super) struct Caller<'a> {
 /// The instant is set before the request waits for anything, such as a connection. The tombstone of an abandoned attempt lasts longer.
 /// So a call that is sent late, for example by a process that was suspended, is refused.
 #[derive(Clone)]
-pub(super) struct Attempt {
+pub(super) struct Timed {
     pub(super) request: AcquireRequest,
     pub(super) not_after: Instant,
 }
 
-impl Attempt {
+impl Timed {
     pub(super) fn new(request: &AcquireRequest, now: Instant) -> Self {
         Self {
             request: request.clone(),
             not_after: now.saturating_add(request.ttl.as_duration()),
         }
     }
+
+    /// Whether `acquire_free` may grant it.
+    pub(super) fn is_first_exclusive(&self) -> bool {
+        let has_asked = self.request.place.is_some_and(|place| place.request > 0);
+        self.request.mode == Mode::Exclusive && !has_asked
+    }
 }
 
-/// An answer, or the fact that another session than the caller's got the call.
-#[derive(Debug, PartialEq, Eq)]
-pub(super) enum Answer<T> {
-    Good(T),
-    Moved,
+/// The answer to an acquire or a renewal.
+#[derive(Deserialize)]
+pub(super) struct Verdict {
+    pub(super) error: Option<Refused>,
+    token: Option<u64>,
+    pub(super) pulse: Option<Pulse>,
+    /// Whether the oldest waiter wants a shared hold, and its age in milliseconds.
+    wanted: Option<(bool, u64)>,
+    holder: Option<ShownHolder>,
+    ahead: Option<u32>,
+    retry_ms: Option<u64>,
+    now_us: Option<i64>,
 }
 
-impl Calls {
-    pub(super) fn new(schema: &SchemaName) -> Self {
-        let of = |call: &str| format!("SELECT * FROM {}.{call}", schema.quoted());
-        let rest = "$4, $5, $6, $7, $8, $9, $10, $11, $12, $13, $14::uuid";
-        Self {
-            acquire: Direct {
-                direct: of(&format!("acquire_direct($1, $2, $3::uuid, {rest})")),
-                pooled: of(&format!("acquire_lock($1, $2, $3::uuid, {rest})")),
-            },
-            acquire_again: of(&format!("acquire_any($1, $2, $3::uuid, {rest})")),
-            acquire_all: of("acquire_locks($1, $2, $3::uuid[], $4, $5, $6, $7, $8, $9::uuid)"),
-            renew: of("renew_lock($1, $2, $3::uuid, $4, $5, $6, $7::uuid, $8)"),
-            renew_all: of("renew_locks($1, $2, $3::uuid[], $4, $5, $6::uuid)"),
-            release: Direct {
-                direct: format!(
-                    "SELECT {}.release_direct($1, $2, $3::uuid, $4::uuid) AS was_owner",
-                    schema.quoted()
-                ),
-                pooled: of("release_lock($1, $2, $3::uuid, $4::uuid)"),
-            },
-            release_all: of("release_locks($1, $2, $3::uuid[], $4::uuid)"),
-            release_next: of(&format!(
-                "release_and_acquire($1, $2, $15::uuid, $3::uuid, {rest})"
-            )),
-            abandon: of("abandon_lock($1, $2, $3::uuid, $4, $5::uuid)"),
-            fence: of("fence($1, $2, $3)"),
-            inspect: of("inspect($1, $2)"),
-            unlock_unused: of("unlock_unused($1, $2, $3::uuid)"),
-            open_connection: of("open_connection($1::uuid, $2, $3)"),
-            end_session: of("end_session($1::uuid)"),
-            allow_ttl: of("allow_ttl($1)"),
-            purge: of("purge($1)"),
-        }
+#[derive(Clone, Copy, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub(super) enum Refused {
+    Late,
+    Collision,
+    Locked,
+    Ended,
+}
+
+/// The arguments of the SQL function `holder`.
+#[derive(Deserialize)]
+struct ShownHolder(String, bool, u64, u64, u64, bool);
+
+impl Verdict {
+    pub(super) fn token(&self) -> Result<Option<BackendToken>, Failure> {
+        let token = self.token.map(BackendToken::try_new).transpose();
+        token.map_err(|_| Failure::Protocol("a token"))
     }
 
-    pub(super) async fn acquire(
-        &self,
-        caller: Caller<'_>,
-        attempt: &Attempt,
-    ) -> Result<Answer<Acquired>, Failure> {
-        let place = attempt.request.place;
-        let sql = if place.is_some_and(|place| place.request > 0) && !caller.live.is_pooled {
-            &self.acquire_again
+    pub(super) fn wanted(&self) -> Option<Wanted> {
+        self.wanted.map(|(is_shared, age)| Wanted {
+            mode: mode(is_shared),
+            age: Duration::from_millis(age),
+        })
+    }
+
+    fn acquired(self, session: u64) -> Result<Acquired, Failure> {
+        Ok(match (self.error, self.token()?) {
+            (Some(Refused::Collision), _) => return Err(Failure::Collision),
+            (Some(_), _) => return Err(Failure::Late),
+            (None, Some(token)) => Acquired::Granted(Granted {
+                token,
+                session,
+                valid_for: None,
+                wanted: self.wanted(),
+            }),
+            (None, None) => Acquired::Busy(Busy {
+                holder: self.holder.map(ShownHolder::read).transpose()?,
+                ahead: self.ahead,
+                retry_in: self.retry_ms.map(Duration::from_millis),
+            }),
+        })
+    }
+}
+
+impl ShownHolder {
+    fn read(self) -> Result<Holder, Failure> {
+        let Self(owner, is_shared, token, held_ms, left_ms, may_be_idle) = self;
+        Ok(Holder {
+            owner: read_owner(&owner).ok_or(Failure::Protocol("an owner"))?,
+            mode: mode(is_shared),
+            token: BackendToken::try_new(token).ok(),
+            held_for: Some(Duration::from_millis(held_ms)),
+            expires_in: Some(Duration::from_millis(left_ms)),
+            may_be_idle,
+        })
+    }
+}
+
+impl Connection {
+    pub(super) async fn acquire(&self, attempt: &Timed) -> Result<Acquired, BackendError> {
+        let call = if attempt.is_first_exclusive() {
+            Call::Acquire
         } else {
-            self.acquire.over(caller.live)
+            Call::AcquireAny
         };
-        let row = ask(caller, sql, attempt, None).await?;
-        read_acquired(caller, &row)
+        let sent = self.common.now();
+        let verdict = self.request_hold(call, attempt, None).await?;
+        self.acquired(verdict, sent)
+    }
+
+    /// Requests exclusive holds of free keys. Those without an answer must be requested alone.
+    pub(super) async fn acquire_all(
+        &self,
+        attempts: &[Timed],
+    ) -> Result<Vec<Option<Acquired>>, BackendError> {
+        let requests = attempts.iter().map(|Timed { request, .. }| {
+            json!({
+                "key": stored(&request.key), "hold": request.hold.to_string(), "ttl_ms": request.ttl.as_millis(),
+                "idle": request.may_idle, "owner": stored_owner(&request.owner),
+            })
+        });
+        // That of the first attempt to end. If it is too late, all are requested alone, and only that one is refused.
+        let first = attempts.iter().map(|attempt| attempt.not_after).min();
+        let not_after = first.map_or(0, |first| self.server_clock.at(first));
+        let more: [Param<'_>; 2] = [(&self.channel, Type::TEXT), (&not_after, Type::INT8)];
+        let (sent, requests) = (self.common.now(), requests.collect());
+        let verdicts: Vec<Option<Verdict>> =
+            self.for_all(Call::AcquireAll, &requests, &more).await?;
+        let read = |verdict: Option<_>| {
+            verdict
+                .map(|verdict| self.acquired(verdict, sent))
+                .transpose()
+        };
+        verdicts.into_iter().map(read).collect()
     }
 
     /// Releases a hold, and makes the next attempt for the same key in the same step.
-    pub(super) async fn release_next(
-        &self,
-        caller: Caller<'_>,
-        request: &ReleaseRequest,
-        next: &Attempt,
-    ) -> Result<Answer<Released>, Failure> {
-        let released = request.hold.to_string();
-        let row = ask(caller, &self.release_next, next, Some(&released)).await?;
-        Ok(match read_acquired(caller, &row)? {
-            Answer::Moved => Answer::Moved,
-            Answer::Good(next) => Answer::Good(Released {
-                was_owner: get(&row, "was_owner")?,
-                next: Some(next),
-            }),
-        })
-    }
-
     pub(super) async fn release(
         &self,
-        caller: Caller<'_>,
         request: &ReleaseRequest,
-    ) -> Result<Answer<Released>, Failure> {
-        let row = caller
-            .live
-            .call(
-                self.release.over(caller.live),
-                &[
-                    (&caller.scope, Type::TEXT),
-                    (&stored(&request.key), Type::TEXT),
-                    (&request.hold.to_string(), Type::TEXT),
-                    (&caller.session(), Type::TEXT),
-                ],
-            )
-            .await?;
-        Ok(match get(&row, "was_owner")? {
-            Some(was_owner) => Answer::Good(Released {
+        next: Option<&Timed>,
+    ) -> Result<Released, BackendError> {
+        let (sent, hold) = (self.common.now(), request.hold.to_string());
+        let Some(next) = next else {
+            let hold: [Param<'_>; 1] = [(&hold, Type::TEXT)];
+            let was_owner = self.for_key(Call::Release, &request.key, &hold).await?;
+            return Ok(Released {
                 was_owner,
                 next: None,
-            }),
-            None => Answer::Moved,
-        })
+            });
+        };
+        let both = self.request_hold(Call::ReleaseAndAcquire, next, Some(&hold));
+        let (was_owner, verdict) = both.await?;
+        let next = Some(self.acquired(verdict, sent)?);
+        Ok(Released { was_owner, next })
     }
 
-    pub(super) async fn renew(
+    /// Releases exclusive holds. Those without an answer must be released alone.
+    pub(super) async fn release_all(
         &self,
-        caller: Caller<'_>,
-        request: &RenewRequest,
-    ) -> Result<Answer<Renewed>, Failure> {
-        let row = caller
-            .live
-            .call(
-                &self.renew,
-                &[
-                    (&caller.scope, Type::TEXT),
-                    (&stored(&request.key), Type::TEXT),
-                    (&request.hold.to_string(), Type::TEXT),
-                    (&is_shared(request.mode), Type::BOOL),
-                    (&i64::from(request.ttl.as_millis()), Type::INT8),
-                    (&stored_owner(&request.owner), Type::TEXT),
-                    (&caller.session(), Type::TEXT),
-                    (&request.is_token_wanted, Type::BOOL),
-                ],
-            )
-            .await?;
-        match status(&row)?.as_str() {
-            "extended" => Ok(Answer::Good(Renewed::Extended {
-                token: get::<Option<i64>>(&row, "granted_token")?
-                    .map(read_token)
-                    .transpose()?,
-                wanted: read_wanted(&row)?,
-                valid_for: None,
-            })),
-            "ended" => Ok(Answer::Good(Renewed::NotOwner)),
-            other => refused(other),
-        }
+        requests: &[ReleaseRequest],
+    ) -> Result<Vec<Option<bool>>, BackendError> {
+        let requests = requests
+            .iter()
+            .map(|request| json!({"key": stored(&request.key), "hold": request.hold.to_string()}));
+        let requests = requests.collect();
+        self.for_all(Call::ReleaseAll, &requests, &[]).await
     }
 
-    pub(super) async fn abandon(
-        &self,
-        caller: Caller<'_>,
-        request: &AbandonRequest,
-    ) -> Result<Answer<()>, Failure> {
-        let row = caller
-            .live
-            .call(
-                &self.abandon,
-                &[
-                    (&caller.scope, Type::TEXT),
-                    (&stored(&request.key), Type::TEXT),
-                    (&request.hold.to_string(), Type::TEXT),
-                    (&i64::from(request.ttl.as_millis()), Type::INT8),
-                    (&caller.session(), Type::TEXT),
-                ],
-            )
-            .await?;
-        match status(&row)?.as_str() {
-            "settled" => Ok(Answer::Good(())),
-            other => refused(other),
-        }
+    pub(super) async fn abandon(&self, request: &AbandonRequest) -> Result<(), BackendError> {
+        let (hold, ttl) = (request.hold.to_string(), i64::from(request.ttl.as_millis()));
+        let more: [Param<'_>; 2] = [(&hold, Type::TEXT), (&ttl, Type::INT8)];
+        self.for_key(Call::Abandon, &request.key, &more).await
     }
 
     pub(super) async fn fence(
         &self,
-        caller: Caller<'_>,
         key: &Key,
         token: FencingToken,
-    ) -> Result<FenceVerdict, Failure> {
-        let shown = i64::try_from(token.get()).map_err(|_| Failure::Protocol("a token"))?;
-        let row = caller
-            .live
-            .call(
-                &self.fence,
-                &[
-                    (&caller.scope, Type::TEXT),
-                    (&stored(key), Type::TEXT),
-                    (&shown, Type::INT8),
-                ],
-            )
-            .await?;
-        let highest: i64 = get(&row, "highest")?;
-        if highest == shown {
-            return Ok(FenceVerdict::Newest);
+    ) -> Result<FenceVerdict, BackendError> {
+        let shown = token.get().cast_signed();
+        let more: [Param<'_>; 1] = [(&shown, Type::INT8)];
+        match FencingToken::try_new(self.for_key(Call::Fence, key, &more).await?) {
+            Ok(highest) if highest == token => Ok(FenceVerdict::Newest),
+            Ok(highest) => Ok(FenceVerdict::Stale { highest }),
+            Err(_) => Err(self.common.fail(Failure::Protocol("a fence's token"))),
         }
-        u64::try_from(highest)
-            .ok()
-            .and_then(|highest| FencingToken::try_new(highest).ok())
-            .map(|highest| FenceVerdict::Stale { highest })
-            .ok_or(Failure::Protocol("a fence's token"))
     }
 
-    pub(super) async fn inspect(
+    pub(super) async fn inspect(&self, key: &Key) -> Result<Inspection, BackendError> {
+        let (waiters, holders): (u32, Vec<_>) = self.for_key(Call::Inspect, key, &[]).await?;
+        let holders: Result<_, _> = holders.into_iter().map(ShownHolder::read).collect();
+        let holders = holders.map_err(|failure| self.common.fail(failure))?;
+        Ok(Inspection { holders, waiters })
+    }
+
+    /// Records the policy's longest ttl, and returns the rest of the quiet time in milliseconds.
+    pub(super) async fn allow_ttl(&self) -> Result<u64, BackendError> {
+        let max_ttl = self.common.max_ttl_ms();
+        self.call(Call::AllowTtl, &[(&max_ttl, Type::INT8)]).await
+    }
+
+    /// Makes a call whose first parameters are the scope and requests for several keys.
+    pub(super) async fn for_all<T: DeserializeOwned>(
         &self,
-        caller: Caller<'_>,
+        call: Call,
+        requests: &Value,
+        more: &[Param<'_>],
+    ) -> Result<T, BackendError> {
+        self.in_scope(call, &requests.to_string(), more).await
+    }
+
+    /// Makes a call whose first parameters are the scope and a key.
+    async fn for_key<T: DeserializeOwned>(
+        &self,
+        call: Call,
         key: &Key,
-    ) -> Result<Inspection, Failure> {
-        let rows = caller
-            .live
-            .rows(
-                &self.inspect,
-                &[(&caller.scope, Type::TEXT), (&stored(key), Type::TEXT)],
-            )
-            .await?;
-        let mut inspection = Inspection::default();
-        for row in &rows {
-            let waiting: i64 = get(row, "waiting")?;
-            inspection.waiters = u32::try_from(waiting).unwrap_or(u32::MAX);
-            inspection.holders.extend(read_holder(row)?);
+        more: &[Param<'_>],
+    ) -> Result<T, BackendError> {
+        self.in_scope(call, &stored(key), more).await
+    }
+
+    async fn in_scope<T: DeserializeOwned>(
+        &self,
+        call: Call,
+        second: &str,
+        more: &[Param<'_>],
+    ) -> Result<T, BackendError> {
+        let scope = self.common.config.scope.as_str();
+        let first: [Param<'_>; 2] = [(&scope, Type::TEXT), (&second, Type::TEXT)];
+        self.call(call, &[&first, more].concat()).await
+    }
+
+    /// Sends an acquire, alone or after the release of another hold.
+    async fn request_hold<T: DeserializeOwned>(
+        &self,
+        call: Call,
+        Timed { request, not_after }: &Timed,
+        released: Option<&str>,
+    ) -> Result<T, BackendError> {
+        let millis = |duration: Duration| i64::try_from(duration.as_millis()).unwrap_or(i64::MAX);
+        let all: [Param<'_>; 12] = [
+            (&request.hold.to_string(), Type::TEXT),
+            (&i64::from(request.ttl.as_millis()), Type::INT8),
+            (&request.may_idle, Type::BOOL),
+            (&stored_owner(&request.owner), Type::TEXT),
+            (&self.channel, Type::TEXT),
+            (&self.server_clock.at(*not_after), Type::INT8),
+            (&(request.mode == Mode::Shared), Type::BOOL),
+            (&(request.order == Order::Fifo), Type::BOOL),
+            (&request.place.map(|place| millis(place.age)), Type::INT8),
+            (&request.place.map(|place| millis(place.keep)), Type::INT8),
+            (&millis(request.lock_delay), Type::INT8),
+            (&released, Type::TEXT),
+        ];
+        let used = &all[..all.len() - usize::from(released.is_none())];
+        self.for_key(call, &request.key, used).await
+    }
+
+    fn acquired(&self, verdict: Verdict, sent: Instant) -> Result<Acquired, BackendError> {
+        if let Some(server_us) = verdict.now_us {
+            self.server_clock.hear(server_us, sent);
         }
-        Ok(inspection)
+        let acquired = verdict.acquired(self.number);
+        acquired.map_err(|failure| self.common.fail(failure))
     }
 }
 
-impl Caller<'_> {
-    fn session(&self) -> Option<&str> {
-        self.live
-            .session
-            .as_ref()
-            .map(|session| session.id.as_str())
-    }
-
-    fn session_number(&self) -> u64 {
-        let session = self.live.session.as_ref();
-        session.map_or(0, |session| session.number)
-    }
-}
-
-/// Sends an acquire, alone or after the release of another hold.
-async fn ask(
-    caller: Caller<'_>,
-    sql: &str,
-    Attempt { request, not_after }: &Attempt,
-    released: Option<&String>,
-) -> Result<Row, Failure> {
-    let ttl = i64::from(request.ttl.as_millis());
-    let hold = request.hold.to_string();
-    let is_shared = is_shared(request.mode);
-    let is_fifo = request.order == Order::Fifo;
-    let age = request.place.map(|place| millis(place.age));
-    let keep = request.place.map(|place| millis(place.keep));
-    let delay = millis(request.lock_delay);
-    let not_after = caller.live.server_clock.at(*not_after);
-    let key = stored(&request.key);
-    let owner = stored_owner(&request.owner);
-    let session = caller.session();
-    let mut params: Vec<Param<'_>> = vec![
-        (&caller.scope, Type::TEXT),
-        (&key, Type::TEXT),
-        (&hold, Type::TEXT),
-        (&is_shared, Type::BOOL),
-        (&ttl, Type::INT8),
-        (&is_fifo, Type::BOOL),
-        (&age, Type::INT8),
-        (&keep, Type::INT8),
-        (&request.may_idle, Type::BOOL),
-        (&delay, Type::INT8),
-        (&owner, Type::TEXT),
-        (&caller.channel, Type::TEXT),
-        (&not_after, Type::INT8),
-        (&session, Type::TEXT),
-    ];
-    if let Some(released) = released {
-        params.push((released, Type::TEXT));
-    }
-    let sent = caller.live.clock.now();
-    let row = caller.live.call(sql, &params).await?;
-    if let Some(server_us) = get(&row, "server_us")? {
-        caller.live.server_clock.hear(server_us, sent);
-    }
-    Ok(row)
-}
-
-fn read_acquired(caller: Caller<'_>, row: &Row) -> Result<Answer<Acquired>, Failure> {
-    match status(row)?.as_str() {
-        "granted" => Ok(Answer::Good(Acquired::Granted(Granted {
-            token: read_token(get(row, "granted_token")?)?,
-            session: caller.session_number(),
-            valid_for: None,
-            wanted: read_wanted(row)?,
-        }))),
-        "busy" => {
-            let ahead: i64 = get(row, "places_ahead")?;
-            Ok(Answer::Good(Acquired::Busy(Busy {
-                holder: read_holder(row)?,
-                ahead: Some(u32::try_from(ahead).unwrap_or(u32::MAX)),
-                retry_in: span(get(row, "retry_in_ms")?),
-            })))
-        }
-        other => refused(other),
-    }
-}
-
-fn read_wanted(row: &Row) -> Result<Option<Wanted>, Failure> {
-    let is_shared: Option<bool> = get(row, "wanted_shared")?;
-    let age = span(get(row, "wanted_for_ms")?);
-    Ok(is_shared.map(|is_shared| Wanted {
-        mode: read_mode(is_shared),
-        age: age.unwrap_or_default(),
-    }))
-}
-
-fn read_holder(row: &Row) -> Result<Option<Holder>, Failure> {
-    let Some(name) = get::<Option<String>>(row, "holder_name")? else {
-        return Ok(None);
-    };
-    Ok(Some(Holder {
-        owner: read_owner(&name).ok_or(Failure::Protocol("an owner"))?,
-        mode: read_mode(get(row, "holder_shared")?),
-        token: Some(read_token(get(row, "holder_token")?)?),
-        held_for: span(get(row, "held_for_ms")?),
-        expires_in: span(get(row, "expires_in_ms")?),
-        may_be_idle: get(row, "holder_idle")?,
-    }))
-}
-
-fn read_token(token: i64) -> Result<BackendToken, Failure> {
-    u64::try_from(token)
-        .ok()
-        .and_then(|token| BackendToken::try_new(token).ok())
-        .ok_or(Failure::Protocol("a token"))
-}
-
-fn read_mode(is_shared: bool) -> Mode {
+const fn mode(is_shared: bool) -> Mode {
     if is_shared {
         Mode::Shared
     } else {
         Mode::Exclusive
     }
-}
-
-fn span(ms: Option<i64>) -> Option<Duration> {
-    ms.map(|ms| Duration::from_millis(u64::try_from(ms).unwrap_or(0)))
-}
-
-fn status(row: &Row) -> Result<String, Failure> {
-    get(row, "status")
-}
-
-/// Converts the statuses that every call may return.
-fn refused<T>(status: &str) -> Result<Answer<T>, Failure> {
-    match status {
-        "moved" => Ok(Answer::Moved),
-        "late" => Err(Failure::Late),
-        "locked" => Err(Failure::Locked),
-        "collision" => Err(Failure::Collision),
-        _ => Err(Failure::Protocol("a status")),
-    }
-}
-
-fn get<T: FromSqlOwned>(row: &Row, column: &str) -> Result<T, Failure> {
-    Ok(row.try_get(column)?)
-}
-
-fn is_shared(mode: Mode) -> bool {
-    mode == Mode::Shared
-}
-
-fn millis(duration: Duration) -> i64 {
-    i64::try_from(duration.as_millis()).unwrap_or(i64::MAX)
 }

@@ -16,11 +16,12 @@ use futures::{StreamExt as _, stream::FuturesUnordered};
 use pawl_crds::conditions::reasons;
 use pawl_lock::backend::Finding;
 use tokio::time::{Instant, timeout_at};
-use tokio_postgres::{Client, Row};
+use tokio_postgres::Row;
 
 use super::{
     common::Common,
-    connection::{self, Driver, Live},
+    connect::{self, Connected},
+    connection::Connection,
     errors::{Failure, Refusal},
     history::{History, Member},
 };
@@ -30,10 +31,7 @@ use super::{
 const AFTER_PRIMARY: Duration = Duration::from_millis(500);
 const AFTER_STANDBY: Duration = Duration::from_secs(2);
 
-/// A connection and its driver.
-pub(super) type Connected = (Client, Driver);
-
-struct Answer {
+struct Reached {
     server: usize,
     result: Result<(Member, Connected), Failure>,
 }
@@ -59,16 +57,14 @@ pub(super) async fn connect(common: &Common) -> Result<Connected, Failure> {
 }
 
 async fn connect_to(common: &Common, server: usize) -> Result<Connected, Failure> {
-    let (config, ttl) = (&common.config, common.pace.ttl());
-    let address = &config.endpoint.servers()[server];
-    connection::connect(config, &common.events, ttl, address).await
+    connect::connect(common, &common.config.endpoint.servers()[server]).await
 }
 
 /// Asks all servers, each over a new connection. The slowest are left out once a faster one answered.
-async fn ask(common: &Common) -> Vec<Answer> {
+async fn ask(common: &Common) -> Vec<Reached> {
     let mut asked: FuturesUnordered<_> = (0..common.config.endpoint.servers().len())
         .map(|server| async move {
-            Answer {
+            Reached {
                 server,
                 result: meet(common, server).await,
             }
@@ -98,10 +94,9 @@ async fn ask(common: &Common) -> Vec<Answer> {
 }
 
 async fn meet(common: &Common, server: usize) -> Result<(Member, Connected), Failure> {
-    let (client, mut driver) = connect_to(common, server).await?;
-    let asked = async { Ok(client.query_typed(MEMBER, &[]).await?) };
-    let rows = connection::drive_until(&mut driver, asked).await?;
-    Ok((read_member(&rows)?, (client, driver)))
+    let connected = connect_to(common, server).await?;
+    let rows = connected.client.query_typed(MEMBER, &[]).await?;
+    Ok((read_member(&rows)?, connected))
 }
 
 /// A server's report about itself. A standby knows its timeline by its last restart point, and by its connection to the primary if
@@ -125,10 +120,10 @@ fn read_member(rows: &[Row]) -> Result<Member, Failure> {
 }
 
 /// Asks all servers again, over new connections, and closes the connections to a primary that was replaced.
-pub(super) async fn check(common: &Common, connections: &[Arc<Live>]) -> Vec<Finding> {
+pub(super) async fn check(common: &Common, connections: &[Arc<Connection>]) -> Vec<Finding> {
     let servers = common.config.endpoint.servers();
     let (mut members, mut findings) = (Vec::new(), Vec::new());
-    for Answer { server, result } in ask(common).await {
+    for Reached { server, result } in ask(common).await {
         match result {
             Ok((member, _)) => members.push(member),
             Err(failure) if servers.len() > 1 => findings.push(Finding {
@@ -157,17 +152,14 @@ pub(super) async fn check(common: &Common, connections: &[Arc<Live>]) -> Vec<Fin
             return findings;
         }
     }
-    for live in connections {
-        let Ok(member) = live
-            .rows(MEMBER, &[])
-            .await
-            .and_then(|rows| read_member(&rows))
-        else {
+    for connection in connections {
+        let rows = connection.query(MEMBER).await.unwrap_or_default();
+        let Ok(member) = read_member(&rows) else {
             continue;
         };
         if history.is_replaced(member) {
             // The next connect finds the primary, or says why there is none.
-            live.close.cancel();
+            connection.leave();
             members.push(member);
         }
     }

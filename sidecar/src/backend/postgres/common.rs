@@ -4,137 +4,85 @@ use std::{
     collections::HashMap,
     sync::{
         Arc,
-        atomic::{AtomicBool, AtomicU64},
+        atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering},
     },
     time::Duration,
 };
 
 use parking_lot::Mutex;
-use pawl_lock::{BackendError, HoldId, Instant, Key, Ttl, backend::BackendEvent};
+use pawl_lock::{BackendError, HoldId, Instant, Ttl};
 
-use super::{
-    calls::{Answer, Caller, Calls},
-    config::PostgresConfig,
-    connection::Live,
-    errors::Failure,
-    history::History,
-    pace::Pace,
-    probe,
-};
-use crate::backend::sink::EventSink;
+use super::{config::PostgresConfig, errors::Failure, held::Held, history::History};
+use crate::backend::{patience::Patience, sink::EventSink};
 
-/// How long mode Advisory is refused after another session got a call, which means that there is a pooler.
-const MOVED_PAUSE: Duration = Duration::from_mins(1);
+/// How long a connection may be silent at most. It is longer than [`MAX_LOCK_WAIT`], and than a slow commit.
+const MAX_PATIENCE: Duration = Duration::from_secs(5);
+/// The upper bound of [`Common::lock_wait`].
+const MAX_LOCK_WAIT: Duration = Duration::from_secs(2);
 
 /// The state that all connections of a backend share.
 pub(super) struct Common {
     pub(super) config: PostgresConfig,
-    pub(super) calls: Calls,
     /// The `LISTEN` channel of this sidecar.
     pub(super) channel: String,
-    /// The channel's name behind a pooler, which forwards no notifications: the prefix `-` keeps the server from sending any.
-    pub(super) deaf_channel: String,
     pub(super) events: Arc<EventSink>,
-    pub(super) pace: Arc<Pace>,
+    pub(super) patience: Arc<Patience>,
+    /// The policy's longest ttl, in milliseconds.
+    max_ttl: AtomicU32,
     pub(super) history: History,
-    /// Whether the schema exists in this program's version or a newer one.
+    /// Whether this process has used the schema.
     pub(super) has_schema: AtomicBool,
     /// The number of sessions that were opened.
     pub(super) sessions: AtomicU64,
-    /// When another session got a call last.
-    moved: Mutex<Option<Instant>>,
-    /// The holds that were granted to a repeated acquire, and until when the first one may still be granted. After a release it would lock
-    /// the key without an owner, so these holds are abandoned instead.
+    pub(super) held: Held,
+    /// The attempts whose call was repeated, and until when the first one may still be granted. After a release it would lock
+    /// the key without an owner, so their holds are abandoned instead.
     pub(super) repeated: Mutex<HashMap<HoldId, Instant>>,
 }
 
 impl Common {
     pub(super) fn new(config: PostgresConfig) -> Self {
-        let channel = format!("pawl_{:032x}", rand::random::<u128>());
-        Self {
-            calls: Calls::new(&config.schema),
-            pace: Arc::new(Pace::new(config.ttl, config.max_ttl)),
-            history: History::default(),
-            config,
-            deaf_channel: format!("-{channel}"),
-            channel,
+        let common = Self {
+            channel: format!("pawl_{:032x}", rand::random::<u128>()),
             events: Arc::default(),
+            patience: Arc::new(Patience::up_to(MAX_PATIENCE)),
+            max_ttl: AtomicU32::new(0),
+            history: History::default(),
             has_schema: AtomicBool::new(false),
             sessions: AtomicU64::new(0),
-            moved: Mutex::default(),
+            held: Held::default(),
             repeated: Mutex::default(),
-        }
+            config,
+        };
+        common.set_times(common.config.ttl, common.config.max_ttl);
+        common
     }
 
-    /// Notes that another session got a call, and closes the connection: there is a pooler in between.
-    pub(super) fn found_moved(&self, live: &Live) {
-        let now = self.config.clock.now();
-        *self.moved.lock() = Some(now);
-        live.close.cancel();
+    /// Takes over the times of the policy. Returns whether the longest ttl was raised.
+    pub(super) fn set_times(&self, ttl: Ttl, max_ttl: Ttl) -> bool {
+        self.patience.set_usual(ttl.as_duration());
+        self.max_ttl.swap(max_ttl.as_millis(), Ordering::Relaxed) < max_ttl.as_millis()
     }
 
-    /// Reports the end of a connection, if it was a session.
-    pub(super) fn report_end(&self, live: &Live) {
-        if let Some(session) = &live.session {
-            let session = session.number;
-            self.events.send(BackendEvent::SessionLost { session });
-        }
+    pub(super) fn max_ttl_ms(&self) -> i64 {
+        self.max_ttl.load(Ordering::Relaxed).into()
     }
 
-    /// Whether another session got a call recently.
-    pub(super) fn is_moved(&self) -> bool {
-        let moved = *self.moved.lock();
-        moved.is_some_and(|at| self.config.clock.now().saturating_since(at) < MOVED_PAUSE)
+    pub(super) fn now(&self) -> Instant {
+        self.config.clock.now()
     }
 
-    pub(super) fn caller<'a>(&'a self, live: &'a Live) -> Caller<'a> {
-        Caller {
-            live,
-            scope: self.config.scope.as_str(),
-            channel: if live.is_pooled {
-                &self.deaf_channel
-            } else {
-                &self.channel
-            },
-        }
+    /// The policy's ttl, or a shorter one in use.
+    pub(super) fn shortest_ttl(&self) -> Duration {
+        self.patience.shortest_ttl(tokio::time::Instant::now())
     }
 
-    /// Converts the failure of a call that was sent.
+    /// How long a call may wait for a locked row: a sixteenth of the shortest ttl, because the calls behind it on its connection wait too.
+    pub(super) fn lock_wait(&self) -> Duration {
+        (self.shortest_ttl() / 16).min(MAX_LOCK_WAIT)
+    }
+
     pub(super) fn fail(&self, failure: Failure) -> BackendError {
         failure.into_error(&self.config.endpoint.to_string())
-    }
-
-    /// Converts the result of a call.
-    pub(super) fn take<T>(
-        &self,
-        live: &Live,
-        answer: Result<Answer<T>, Failure>,
-    ) -> Result<T, BackendError> {
-        self.settle(live, answer)
-            .map_err(|failure| self.fail(failure))
-    }
-
-    pub(super) fn settle<T>(
-        &self,
-        live: &Live,
-        answer: Result<Answer<T>, Failure>,
-    ) -> Result<T, Failure> {
-        match answer? {
-            Answer::Good(answer) => Ok(answer),
-            Answer::Moved => {
-                self.found_moved(live);
-                Err(Failure::Unsafe(probe::pooler(self.config.mode)))
-            }
-        }
-    }
-
-    /// Notes until when the hold needs the key's advisory lock.
-    pub(super) fn used(&self, live: &Live, key: &Key, ttl: Ttl) {
-        if let Some(session) = &live.session {
-            session.used(
-                key,
-                self.config.clock.now().saturating_add(ttl.as_duration()),
-            );
-        }
     }
 }

@@ -2,7 +2,6 @@
 
 use std::{fmt, time::Duration};
 
-use pawl_lock::Ttl;
 use tokio_postgres::{
     Config,
     config::{Host, SslMode},
@@ -93,7 +92,7 @@ impl Endpoint {
         server: &Server,
         identity: &str,
         has_tls: bool,
-        ttl: Ttl,
+        ttl: Duration,
     ) -> Config {
         let mut config = Config::new();
         match &server.host {
@@ -182,8 +181,8 @@ impl fmt::Debug for Endpoint {
 
 /// How long a TCP connection may be silent before either end closes it: the ttl, but at least 2 s, because TCP's own delays are
 /// shorter than that. [`super::silence`] replaces a silent connection sooner; this is the fallback.
-pub(super) fn tcp_silence(ttl: Ttl) -> Duration {
-    ttl.as_duration().max(Duration::from_secs(2))
+pub(super) fn tcp_silence(ttl: Duration) -> Duration {
+    ttl.max(Duration::from_secs(2))
 }
 
 #[cfg(test)]

@@ -35,9 +35,6 @@ pub(super) enum Failure {
     /// The connection ended.
     #[error("the connection ended")]
     Gone,
-    /// Too many calls are unanswered.
-    #[error("it answered none of the last {0} calls")]
-    Silent(u32),
     /// The server accepts no writes.
     #[error("it is read-only, a standby or in recovery")]
     ReadOnly,
@@ -77,9 +74,9 @@ pub(super) enum Failure {
     /// Another transaction has locked the row of the hold.
     #[error("the key is busy with other calls")]
     Locked,
-    /// Two keys have the same advisory lock.
+    /// Two keys have the same hash.
     #[error(
-        "the key has the same 64-bit advisory lock as another key in its database: choose another name for one of them"
+        "the key has the same 64-bit hash as another key in its database: choose another name for one of them"
     )]
     Collision,
     /// An answer that cannot be parsed.
@@ -120,7 +117,7 @@ impl Failure {
             | Self::OtherVersion { .. } => Category::Config,
             Self::TlsFiles(_) => Category::Tls,
             Self::Server(error) => categorize(error),
-            Self::Slow | Self::Gone | Self::Silent(_) => Category::Connection,
+            Self::Slow | Self::Gone => Category::Connection,
             Self::ReadOnly
             | Self::Late
             | Self::Locked
@@ -145,11 +142,11 @@ impl Failure {
         }
     }
 
-    /// Whether the connection is of no more use: it ended, or its server no longer accepts writes, as after a switch-over. The call can
+    /// Whether the connection is of no more use: it ended, is out of step, or its server no longer accepts writes, as after a switch-over. The call can
     /// be repeated on the next one.
     pub(super) fn is_end(&self) -> bool {
         match self {
-            Self::Gone => true,
+            Self::Gone | Self::Protocol(_) => true,
             Self::Server(error) => {
                 error.code() == Some(&SqlState::READ_ONLY_SQL_TRANSACTION)
                     || (self.outcome() == Outcome::Unknown
@@ -159,23 +156,15 @@ impl Failure {
         }
     }
 
-    /// The error of a call that was sent. `server` is the server's name for users.
+    /// The error of a call. `server` is the server's name for users.
     pub(super) fn into_error(self, server: &str) -> BackendError {
-        self.to_error(server, self.outcome()).with_source(self)
-    }
-
-    /// The error of a call that was not sent because of this failure.
-    pub(super) fn unsent(&self, server: &str) -> BackendError {
-        self.to_error(server, Outcome::NotApplied)
-    }
-
-    fn to_error(&self, server: &str, outcome: Outcome) -> BackendError {
         let message = format!("postgres {server}: {self}");
-        let error = BackendError::new(self.category(), outcome, message);
+        let error = BackendError::new(self.category(), self.outcome(), message);
         match self.reason() {
             Some(reason) => error.with_reason(reason),
             None => error,
         }
+        .with_source(self)
     }
 
     /// The condition's reason, if it does not follow from the category.
@@ -232,9 +221,7 @@ fn explain(error: &tokio_postgres::Error) -> String {
         SqlState::T_R_SERIALIZATION_FAILURE | SqlState::T_R_DEADLOCK_DETECTED => {
             "the call conflicted with another one, and can be repeated"
         }
-        SqlState::OUT_OF_MEMORY => {
-            "its lock table or memory is full: max_locks_per_transaction bounds the keys that can be held"
-        }
+        SqlState::OUT_OF_MEMORY => "its lock table or memory is full",
         SqlState::DISK_FULL => "its disk is full",
         SqlState::INVALID_PASSWORD | SqlState::INVALID_AUTHORIZATION_SPECIFICATION => {
             "it refuses this user, password, certificate or host"

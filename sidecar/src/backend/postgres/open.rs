@@ -6,118 +6,122 @@ use std::{
     time::Duration,
 };
 
+use pawl_kit::secrets::Fingerprint;
+use pawl_lock::BackendError;
 use tokio::time::timeout;
-use tokio_postgres::types::Type;
+use tokio_util::sync::CancellationToken;
 
 use super::{
-    advisory::Session,
     clock::ServerClock,
     cluster,
     common::Common,
-    config::PostgresMode,
-    connection::{self, Driver, Live},
+    connect::{self, Connected},
+    connection::{Connection, Session},
     errors::Failure,
     probe, schema,
 };
+use crate::backend::link::{self, Dial, Open};
 
 /// How long a connection may take until it is ready: the ttl within these bounds, or the upper bound if the schema may have to be
 /// created.
 const START_LIMIT: RangeInclusive<Duration> = Duration::from_secs(3)..=Duration::from_secs(15);
 
-/// A connection that is ready, and its driver.
-pub(super) type Opened = (Live, Driver);
+pub(super) type Link = link::Link<Dialler>;
 
-/// Connects, checks the server, and prepares the connection for calls.
-pub(super) async fn open(common: &Common, listens: bool) -> Result<Opened, Failure> {
-    let opening = async {
-        let (client, mut driver) = cluster::connect(common).await?;
-        let preparing = prepare(common, client, listens);
-        let live = connection::drive_until(&mut driver, preparing).await?;
-        Ok((live, driver))
-    };
-    let limit = if common.has_schema.load(Ordering::Relaxed) {
-        let ttl = common.pace.ttl().as_duration();
-        ttl.clamp(*START_LIMIT.start(), *START_LIMIT.end())
-    } else {
-        *START_LIMIT.end()
-    };
-    timeout(limit, opening).await.unwrap_or(Err(Failure::Slow))
+pub(super) struct Dialler {
+    pub(super) common: Arc<Common>,
+    /// Whether its connections receive the notifications.
+    pub(super) listens: bool,
 }
 
-/// Checks the server, applies the session's settings, and creates the schema if necessary. Takes few round trips, because leases may
-/// wait for the connection.
-async fn prepare(
-    common: &Common,
-    client: tokio_postgres::Client,
-    listens: bool,
-) -> Result<Live, Failure> {
-    let config = &common.config;
-    let greeted = probe::greeted_as(&client.cancel_token()).await?;
-    let facts = probe::facts(&client, &config.schema).await?;
-    let server_clock = ServerClock::new(config.clock.clone(), facts.server_us);
-    let is_pooled = greeted != facts.process || common.is_moved();
-    let fatal = probe::findings(&facts, is_pooled, config.mode)
-        .into_iter()
-        .find(|finding| finding.is_fatal);
-    if let Some(finding) = fatal {
-        return Err(Failure::Unsafe(finding));
+impl Dial for Dialler {
+    type Connection = Session;
+
+    fn files(&self) -> Option<Fingerprint> {
+        (self.common.config.files)()
     }
-    if !is_pooled {
-        let mut settings = connection::settings(facts.version, &common.pace);
-        if listens && !facts.is_read_only {
-            // The channel's name is made of letters and digits here.
-            settings += &[" LISTEN \"", &common.channel, "\";"].concat();
+
+    async fn dial(&self, _: usize, left: &CancellationToken) -> Result<Session, BackendError> {
+        let common = &self.common;
+        let limit = if common.has_schema.load(Ordering::Relaxed) {
+            common
+                .shortest_ttl()
+                .clamp(*START_LIMIT.start(), *START_LIMIT.end())
+        } else {
+            *START_LIMIT.end()
+        };
+        let opened = timeout(limit, self.open(left)).await;
+        let session = opened.map_err(|_| common.fail(Failure::Slow))??;
+        Ok(session.begin())
+    }
+
+    async fn probe(connection: &Connection) {
+        drop(connection.query("SELECT").await);
+    }
+}
+
+impl Dialler {
+    async fn open(&self, left: &CancellationToken) -> Result<Session, BackendError> {
+        let prepared = async {
+            self.prepare(cluster::connect(&self.common).await?, left)
+                .await
+        };
+        let session = prepared
+            .await
+            .map_err(|failure| self.common.fail(failure))?;
+        let connection = Open::new(session, left.clone());
+        let quiet_for_ms = connection.allow_ttl().await?;
+        if quiet_for_ms > 0 {
+            tracing::warn!(
+                server = %self.common.config.endpoint, quiet_for_ms,
+                "postgres recovered from a crash, was promoted or restored: no lock is granted until all locks have expired that it may have lost"
+            );
         }
-        client.batch_execute(&settings).await?;
+        Ok(connection.into_inner())
     }
-    if facts.is_read_only {
-        return Err(Failure::ReadOnly);
-    }
-    let was_used = common.has_schema.load(Ordering::Relaxed);
-    if !(facts.has_tables && was_used) {
-        schema::ensure(&client, &config.schema, &facts, was_used).await?;
-        common.has_schema.store(true, Ordering::Relaxed);
-    }
-    let session = greet(common, &client).await?;
-    let clock = config.clock.clone();
-    Ok(Live::new(
-        client,
-        is_pooled,
-        session,
-        clock,
-        server_clock,
-        Arc::clone(&common.pace),
-    ))
-}
 
-/// Makes the first call of a connection, which makes it a session in mode Advisory.
-async fn greet(
-    common: &Common,
-    client: &tokio_postgres::Client,
-) -> Result<Option<Session>, Failure> {
-    let session = (common.config.mode == PostgresMode::Advisory).then(|| {
-        let number = common.sessions.fetch_add(1, Ordering::Relaxed) + 1;
-        Session::new(format!("{:032x}", rand::random::<u128>()), number)
-    });
-    let rows = client
-        .query_typed(
-            &common.calls.open_connection,
-            &[
-                (&session.as_ref().map(|session| &*session.id), Type::TEXT),
-                (&common.config.identity, Type::TEXT),
-                (&i64::from(common.pace.max_ttl().as_millis()), Type::INT8),
-            ],
-        )
-        .await?;
-    let quiet_for_ms: i64 = rows
-        .first()
-        .ok_or(Failure::Protocol("no result of open_connection"))?
-        .try_get(0)?;
-    if quiet_for_ms > 0 {
-        tracing::warn!(
-            server = %common.config.endpoint, quiet_for_ms,
-            "postgres recovered from a crash, was promoted or restored: no lock is granted until all locks have expired that it may have lost"
-        );
+    /// Checks the server, applies the session's settings, and creates the schema if necessary. Takes few round trips, because leases may
+    /// wait for the connection.
+    async fn prepare(
+        &self,
+        connected: Connected,
+        left: &CancellationToken,
+    ) -> Result<Session, Failure> {
+        let (common, client) = (&self.common, &connected.client);
+        let config = &common.config;
+        let greeted = probe::greeted_as(&client.cancel_token()).await?;
+        let facts = probe::facts_sql(&config.schema);
+        let facts = probe::read_facts(&client.query_typed(&facts, &[]).await?)?;
+        let server_clock = ServerClock::new(config.clock.clone(), facts.server_us);
+        let is_pooled = greeted != facts.process;
+        let findings = probe::findings(&facts, is_pooled, config.mode);
+        if let Some(finding) = findings.into_iter().find(|finding| finding.is_fatal) {
+            return Err(Failure::Unsafe(finding));
+        }
+        if facts.is_read_only {
+            return Err(Failure::ReadOnly);
+        }
+        if !is_pooled {
+            let mut settings = connect::settings(facts.version, common);
+            if self.listens {
+                // The channel's name is made of letters and digits.
+                settings += &[" LISTEN \"", &common.channel, "\";"].concat();
+            }
+            client.batch_execute(&settings).await?;
+        }
+        let was_used = common.has_schema.load(Ordering::Relaxed);
+        if !(facts.has_tables && was_used) {
+            schema::ensure(client, &config.schema, facts.has_tables, was_used).await?;
+            common.has_schema.store(true, Ordering::Relaxed);
+        }
+        let common = Arc::clone(common);
+        Ok(Session::new(
+            common,
+            connected,
+            left,
+            is_pooled,
+            facts.max_locks,
+            server_clock,
+        ))
     }
-    Ok(session)
 }

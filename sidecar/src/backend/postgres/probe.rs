@@ -7,7 +7,7 @@
 //! exposes the id only in the cancel request that it writes, which [`greeted_as`] records.
 //!
 //! Poolers in session mode are detected as well. Mode Advisory refuses them too, because the server's keepalive would watch the
-//! pooler instead of the sidecar. In addition, each call checks that its own session got it (`is_session` in the SQL).
+//! pooler instead of the sidecar.
 
 use std::{
     future::{Ready, ready},
@@ -19,7 +19,7 @@ use std::{
 use pawl_lock::backend::Finding;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio_postgres::{
-    CancelToken, Client,
+    CancelToken, Row,
     tls::{ChannelBinding, TlsConnect, TlsStream},
 };
 
@@ -43,26 +43,29 @@ pub(super) struct Facts {
     pub(super) server_us: i64,
     pub(super) is_read_only: bool,
     pub(super) has_tables: bool,
+    pub(super) max_locks: usize,
     is_fsync: bool,
     is_full_page: bool,
     is_synchronous: bool,
     standbys: i64,
 }
 
-/// Reads the server's properties.
-pub(super) async fn facts(client: &Client, schema: &SchemaName) -> Result<Facts, Failure> {
-    let sql = format!(
+/// The statement that reads the server's properties.
+pub(super) fn facts_sql(schema: &SchemaName) -> String {
+    format!(
         "SELECT current_setting('server_version_num')::int8, pg_backend_pid()::int8, \
                 (extract(epoch FROM clock_timestamp()) * 1000000)::int8, \
                 pg_is_in_recovery() OR current_setting('transaction_read_only') = 'on', \
                 to_regclass('{}.schema_version') IS NOT NULL, \
                 current_setting('fsync') = 'on', current_setting('full_page_writes') = 'on', \
                 current_setting('synchronous_standby_names') <> '', \
-                (SELECT count(*) FROM pg_stat_replication)",
+                (SELECT count(*) FROM pg_stat_replication), current_setting('max_locks_per_transaction')::int8",
         schema.quoted()
-    );
-    let row = client.query_typed(&sql, &[]).await?;
-    let row = row.first().ok_or(Failure::Protocol("no facts"))?;
+    )
+}
+
+pub(super) fn read_facts(rows: &[Row]) -> Result<Facts, Failure> {
+    let row = rows.first().ok_or(Failure::Protocol("no facts"))?;
     Ok(Facts {
         version: row.try_get(0)?,
         process: row.try_get(1)?,
@@ -73,6 +76,7 @@ pub(super) async fn facts(client: &Client, schema: &SchemaName) -> Result<Facts,
         is_full_page: row.try_get(6)?,
         is_synchronous: row.try_get(7)?,
         standbys: row.try_get(8)?,
+        max_locks: usize::try_from(row.try_get::<_, i64>(9)?).unwrap_or(0),
     })
 }
 
@@ -114,7 +118,7 @@ pub(super) fn findings(facts: &Facts, is_pooled: bool, mode: PostgresMode) -> Ve
 }
 
 /// The finding for a pooler.
-pub(super) fn pooler(mode: PostgresMode) -> Finding {
+fn pooler(mode: PostgresMode) -> Finding {
     match mode {
         PostgresMode::Advisory => Finding {
             reason: "PoolerDetected",
@@ -211,6 +215,7 @@ mod tests {
             server_us: 1,
             is_read_only: false,
             has_tables: true,
+            max_locks: 64,
             is_fsync: true,
             is_full_page: true,
             is_synchronous: false,

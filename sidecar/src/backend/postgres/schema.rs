@@ -2,7 +2,7 @@
 
 use tokio_postgres::{Client, error::SqlState, types::Type};
 
-use super::{config::SchemaName, errors::Failure, probe::Facts};
+use super::{config::SchemaName, errors::Failure};
 
 /// The version of the schema that the SQL files create. This code uses no other: see `the_text_is_that_of_the_version`.
 const VERSION: i32 = 1;
@@ -14,10 +14,6 @@ const FILES: [&str; 5] = [
     include_str!("schema/calls.sql"),
     include_str!("schema/upkeep.sql"),
 ];
-
-/// Runs after the files if this process has used the schema before. Then its tables were dropped, and the first epoch must pause
-/// like one after a restore.
-const DROPPED: &str = "DELETE FROM \"pawl\".marks; UPDATE \"pawl\".epochs SET history = 'dropped';";
 
 /// The SQL for a schema of this name, for an administrator. It is one transaction, and can be run repeatedly.
 pub fn schema_sql(schema: &SchemaName) -> String {
@@ -31,32 +27,29 @@ pub fn grants_sql(schema: &SchemaName, role: &str) -> String {
     let role = format!("\"{}\"", role.replace('"', "\"\""));
     format!(
         "GRANT USAGE ON SCHEMA {schema} TO {role};\n\
-         GRANT SELECT ON {schema}.schema_version TO {role};\n\
+         GRANT SELECT ON {schema}.schema_version, {schema}.holds TO {role};\n\
          GRANT SELECT, INSERT, UPDATE, DELETE ON {schema}.locks, {schema}.sharers, {schema}.waiters, \
-         {schema}.abandoned, {schema}.fences, {schema}.sessions, {schema}.epochs, {schema}.marks TO {role};\n\
+         {schema}.abandoned, {schema}.fences, {schema}.pulses, {schema}.epochs, {schema}.marks TO {role};\n\
          GRANT EXECUTE ON ALL FUNCTIONS IN SCHEMA {schema} TO {role};\n"
     )
 }
 
 /// Creates the schema if it is missing. Fails if its version is unknown, and changes nothing then. Sidecars that start at the same time do so one after another.
-/// `was_used`: whether this process has used the schema before.
+/// `was_used`: whether this process has used the schema before. Then its tables were dropped, and may have had holds.
 pub(super) async fn ensure(
     client: &Client,
     schema: &SchemaName,
-    facts: &Facts,
+    has_tables: bool,
     was_used: bool,
 ) -> Result<(), Failure> {
-    if facts.has_tables && is_current(client, schema).await? {
+    if has_tables && is_current(client, schema).await? {
         return Ok(());
-    }
-    if facts.is_read_only {
-        return Err(Failure::ReadOnly);
     }
     let quoted = schema.quoted();
     // An error leaves the transaction open, and the connection is closed then.
     client
         .batch_execute(&format!(
-            "BEGIN; SET LOCAL synchronous_commit = on; \
+            "BEGIN; SET LOCAL synchronous_commit = on; SET LOCAL pawl.was_used = {was_used}; \
              SELECT pg_catalog.pg_advisory_xact_lock(pg_catalog.hashtextextended('pawl schema {quoted}', 0))"
         ))
         .await?;
@@ -72,9 +65,7 @@ pub(super) async fn ensure(
             .await?;
         let is_there = row.first().is_some_and(|row| row.get(0));
         if !(is_there && is_current(client, schema).await?) {
-            let dropped = if was_used { DROPPED } else { "" };
-            let sql = FILES.concat() + dropped;
-            let sql = sql.replace("\"pawl\"", &quoted);
+            let sql = FILES.concat().replace("\"pawl\"", &quoted);
             client.batch_execute(&sql).await?;
         }
         Ok::<_, Failure>(client.batch_execute("COMMIT").await?)
@@ -126,37 +117,6 @@ mod tests {
         assert!(!sql.contains("\"pawl\""));
         assert!(sql.contains("CREATE TABLE IF NOT EXISTS \"locks\".sharers"));
         assert!(sql.contains("CREATE OR REPLACE FUNCTION \"locks\".purge"));
-    }
-
-    #[test]
-    fn functions_for_shared_connections_ignore_the_callers_search_path() {
-        let sql = FILES.concat();
-        for name in [
-            "acquire_lock",
-            "acquire_locks",
-            "renew_lock",
-            "renew_locks",
-            "release_lock",
-            "release_locks",
-            "release_and_acquire",
-            "abandon_lock",
-            "unlock_unused",
-            "fence",
-            "inspect",
-            "open_connection",
-            "end_session",
-            "allow_ttl",
-            "purge",
-        ] {
-            let start = sql
-                .find(&format!("FUNCTION \"pawl\".{name}("))
-                .expect("the function is there");
-            let head = &sql[start..start + sql[start..].find("$$").expect("it has a body")];
-            assert!(
-                head.contains("SET search_path = pg_catalog, pg_temp"),
-                "{name}"
-            );
-        }
     }
 
     #[test]

@@ -316,6 +316,12 @@ impl Cache {
         all
     }
 
+    /// Whether this process has a claim or a watch.
+    pub(super) fn has_work(&self) -> bool {
+        let state = self.state();
+        state.watches.next().is_some() || state.locks.values().any(|lock| !lock.own.is_empty())
+    }
+
     /// The ttl of the pulse that extends a hold, if its renewal changes nothing else.
     pub(super) fn pulse_of(&self, request: &RenewRequest) -> Option<Duration> {
         let state = self.state();

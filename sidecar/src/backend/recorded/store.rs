@@ -231,6 +231,9 @@ pub trait Store: Send + Sync + 'static {
         std::future::ready(Ok(Vec::new()))
     }
 
+    /// Closes the connections, unless they close by themselves without calls. [`Store::watch`] is dropped until the next call.
+    fn disconnect(&self) {}
+
     /// See [`pawl_lock::Backend::set_times`].
     fn set_times(&self, ttl: Ttl, max_ttl: Ttl) {
         let _ = (ttl, max_ttl);

@@ -6,7 +6,7 @@ use pawl_lock::{
     BackendError,
     record::{Fence, Form as _, Sweep, Version, pulse::Beat},
 };
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep_until};
 
 use super::{
     Recorded,
@@ -27,7 +27,11 @@ impl<S: Store> Recorded<S> {
         loop {
             let pause = self.store.unused_after() / 2;
             let part = u32::try_from((self.cache.random)() % 100).unwrap_or(0);
-            sleep(pause + pause * part / 200).await;
+            let next = Instant::now() + pause + pause * part / 200;
+            let due = *self.next_sweep.lock().await.get_or_insert(next);
+            sleep_until(due).await;
+            let mut sweeping = self.next_sweep.lock().await;
+            *sweeping = None;
             if let Err(error) = self.sweep_if_due().await {
                 tracing::debug!(%error, "unused records cannot be deleted yet");
             }

@@ -352,6 +352,14 @@ impl Backend for RedisCluster {
 
     forward_calls!();
 
+    fn disconnect(&self) -> bool {
+        self.map
+            .lock()
+            .nodes()
+            .values()
+            .all(|node| node.disconnect())
+    }
+
     fn run(self: Arc<Self>, events: Arc<dyn Events>) -> Pin<Box<dyn Future<Output = ()> + Send>> {
         Box::pin(async move { self.keep_up(events).await })
     }

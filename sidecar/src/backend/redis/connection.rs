@@ -1,11 +1,5 @@
-//! Connections to one Redis server: made when they are needed, one at a time, with backoff.
-//!
-//! A [`Link`] stands for a server and has at most one [`Connection`], which all calls share. Calls are answered in the order
-//! in which they were written, so a cancelled call does not delay the others. When the connection breaks, or does not answer
-//! within a fraction of the shortest ttl in use, the next call (or [`Link::keep_up`]) makes a new one. Calls wait a moment for
-//! it; during the backoff after several failures they fail at once, with the reason of the last one.
-//!
-//! So the number of sockets is bounded: one in use, one being connected, and silent ones that a call still waits for.
+//! Connections to one Redis server. Calls are answered in the order in which they were written, so a cancelled call does not delay
+//! the others.
 //!
 //! This module knows nothing of locks, because `redlock` uses it too.
 
@@ -15,15 +9,13 @@ use pawl_kit::secrets::{Fingerprint, Secret};
 
 use super::errors::Failure;
 
-pub use ask::Asked;
+pub use crate::backend::link::Asked;
 pub use info::ServerInfo;
 pub use invocation::Invocation;
 pub use link::Link;
-pub use live::Connection;
+pub use live::{Connection, Socket};
 pub use sentinel::Sentinels;
 
-mod ask;
-mod connect;
 mod dial;
 mod follow;
 mod info;

@@ -1,6 +1,12 @@
 //! Asks all nodes at once.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
+};
 
 use futures::stream::{FuturesUnordered, StreamExt as _};
 use parking_lot::Mutex;
@@ -33,6 +39,7 @@ pub(super) struct Nodes {
     all: Vec<Node>,
     /// Background tasks that finish calls whose callers have their answer.
     left: Mutex<JoinSet<()>>,
+    is_disconnected: AtomicBool,
 }
 
 /// The answers of the nodes to a call, as they arrive, each with the node's index.
@@ -57,6 +64,7 @@ impl Nodes {
             clock,
             all,
             left: Mutex::default(),
+            is_disconnected: AtomicBool::new(false),
         }
     }
 
@@ -64,6 +72,27 @@ impl Nodes {
     pub(super) fn note(&self, ttl: Ttl) {
         for node in &self.all {
             node.link().note(ttl.as_duration());
+        }
+    }
+
+    /// Closes the connections, unless a node hides its uptime: the age of its connection is all that is known of that.
+    pub(super) fn disconnect(&self) -> bool {
+        let mut open = self.all.iter().filter_map(|node| node.link().current());
+        if open.any(|connection| connection.server().uptime.is_zero()) {
+            return false;
+        }
+        self.all.iter().for_each(|node| node.link().disconnect());
+        self.is_disconnected.store(true, Ordering::Relaxed);
+        true
+    }
+
+    /// After [`Self::disconnect`], waits for the connections to a majority. They may take longer than a node has for a call.
+    pub(super) async fn reconnected(&self) {
+        if self.is_disconnected.load(Ordering::Relaxed) {
+            let made: FuturesUnordered<_> = self.all.iter().map(Node::connection).collect();
+            let made = made.filter(|made| std::future::ready(made.is_ok()));
+            made.take(self.quorum.majority()).count().await;
+            self.is_disconnected.store(false, Ordering::Relaxed);
         }
     }
 

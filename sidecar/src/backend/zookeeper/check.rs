@@ -13,7 +13,7 @@ const MEMBERS: &str = "/zookeeper/config";
 
 /// Asks the leader for an answer, and returns what is unsafe.
 pub(super) async fn findings(store: &ZookeeperStore) -> Result<Vec<Finding>, BackendError> {
-    let link = store.links.link().await?;
+    let link = store.link.connection().await?;
     let ops = vec![
         Op::Sync(MEMBERS.to_owned()),
         Op::GetData(MEMBERS.to_owned()),

@@ -11,6 +11,7 @@ use tokio::{
     task::JoinSet,
     time::timeout,
 };
+use tokio_util::sync::CancellationToken;
 
 use super::{
     ZookeeperConfig,
@@ -47,7 +48,11 @@ struct Call {
 type Sent = Mutex<VecDeque<(i32, Call)>>;
 
 impl Connection {
-    pub(super) async fn open(server: &str, config: &ZookeeperConfig) -> Result<Self, BackendError> {
+    pub(super) async fn open(
+        server: &str,
+        config: &ZookeeperConfig,
+        left: &CancellationToken,
+    ) -> Result<Self, BackendError> {
         let (mut out, mut access) = (Vec::new(), Access::Open);
         wire::connect(&mut out, SESSION);
         if let Some(login) = (config.login)()? {
@@ -63,7 +68,9 @@ impl Connection {
         let (changed, changes) = mpsc::unbounded_channel();
         let (reader, writer) = tokio::io::split(stream);
         let mut task = JoinSet::new();
+        let ends = left.clone().drop_guard();
         task.spawn(async move {
+            let _ends = ends;
             let sent = Sent::default();
             tokio::select! {
                 _ = send(writer, queue, &sent, access, ping) => {}
@@ -93,10 +100,6 @@ impl Connection {
                 .await,
         );
         answered.await.map_err(|_| errors::broken(&self.server))
-    }
-
-    pub(super) fn is_closed(&self) -> bool {
-        self.calls.is_closed()
     }
 }
 

@@ -4,8 +4,6 @@
 //! write checks that node in the same transaction. The version of a record consists of both versions, and of the connection, because the
 //! ensemble may have been restored between two connections.
 
-use std::time::Duration;
-
 use parking_lot::Mutex;
 use pawl_crds::conditions::reasons;
 use pawl_kit::secrets::Fingerprint;
@@ -15,6 +13,7 @@ use pawl_lock::{
     record::{Floor, Form as _, Version},
 };
 use tokio::time::timeout;
+use tokio_util::sync::CancellationToken;
 
 use super::{
     ZookeeperConfig,
@@ -23,7 +22,10 @@ use super::{
     errors::Code,
     wire::{Op, Reply},
 };
-use crate::backend::{link::Dial, recorded::store::Stored};
+use crate::backend::{
+    link::{self, Dial},
+    recorded::store::Stored,
+};
 
 /// How many nodes the records of a scope are spread over, because the list of a node's children must fit into one packet.
 pub(super) const SHARDS: u32 = 16;
@@ -60,11 +62,12 @@ impl Dial for Ensemble {
         (self.config.files)()
     }
 
-    async fn dial(&self, member: usize, limit: Duration) -> Result<Session, BackendError> {
+    async fn dial(&self, member: usize, left: &CancellationToken) -> Result<Session, BackendError> {
+        let limit = link::step(self.members());
         let server = &self.config.servers[member];
         let silent = |_| dial::failed(server, Category::Timeout, "does not answer");
         // A new session is a write of the ensemble. So this server has all that the process has written before.
-        let connection = timeout(limit, Connection::open(server, &self.config)).await;
+        let connection = timeout(limit, Connection::open(server, &self.config, left)).await;
         let session = Session {
             connection: connection.map_err(silent)??,
             id: rand::random(),
@@ -73,10 +76,6 @@ impl Dial for Ensemble {
         let greeted = timeout(limit, self.greet(&session)).await.map_err(silent)?;
         greeted.map_err(|error| error.with_outcome(Outcome::NotApplied))?;
         Ok(session)
-    }
-
-    fn is_closed(session: &Session) -> bool {
-        session.connection.is_closed()
     }
 }
 

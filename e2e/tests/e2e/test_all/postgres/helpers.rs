@@ -271,6 +271,8 @@ impl Stopped {
                 for request in &requests {
                     grants.push(sidecar.take(request).await);
                 }
+                // Its session shows the holds meanwhile.
+                sleep(Duration::from_millis(200)).await;
                 sidecar
             });
             holds.send(()).unwrap();
@@ -308,8 +310,7 @@ pub(crate) async fn until(what: &str, is_so: impl Fn() -> bool) {
 pub(crate) async fn until_locks(server: &PostgresServer, count: usize) {
     let start = Instant::now();
     while locks(server) != count {
-        let held = "SELECT l.pid, l.mode, k.key FROM pg_locks l LEFT JOIN pawl.locks k \
-                    ON l.objid = (k.id & 4294967295)::oid WHERE l.locktype = 'advisory'";
+        let held = "SELECT pid, mode, objid FROM pg_locks WHERE locktype = 'advisory'";
         assert!(start.elapsed() < PATIENCE, "{:?}", server.sql(held));
         sleep(Duration::from_millis(5)).await;
     }
@@ -330,6 +331,30 @@ pub(crate) async fn lock_row(
         sleep(Duration::from_millis(10)).await;
     }
     locker
+}
+
+/// The statement of an exclusive acquire as a sidecar makes it. It answers `granted`, `busy`, or the error.
+pub(crate) fn acquire_sql(key: &str, hold: u32, age: &str) -> String {
+    let first = format!("'s', '{key}', '{hold:032}', 60000, false, 'me', 'c', 9000000000000000");
+    format!(
+        "SELECT FROM pawl.enter_epoch(60000) OFFSET 1; \
+         SELECT coalesce(a ->> 'error', CASE WHEN a -> 'token' IS NULL THEN 'busy' ELSE 'granted' END) FROM (SELECT \
+         coalesce(pawl.acquire_free({first}), pawl.acquire_any({first}, false, true, {age}, 60000, 0))::json AS a) call;"
+    )
+}
+
+/// Runs `call` while another transaction has made `change`, and commits that when the call waits for it.
+pub(crate) fn during(server: &PostgresServer, change: &str, call: &str) -> Vec<String> {
+    let wait = "DO $$ BEGIN FOR n IN 1..1000 LOOP EXIT WHEN EXISTS (SELECT FROM pg_locks WHERE NOT granted); \
+                PERFORM set_config('application_name', 'changed', true), pg_sleep(0.01); END LOOP; END $$;";
+    thread::scope(|scope| {
+        scope.spawn(|| server.sql(&format!("BEGIN; {change} {wait} COMMIT")));
+        let changed = "SELECT count(*) FROM pg_stat_activity WHERE application_name = 'changed'";
+        while server.sql(changed) != ["1"] {
+            thread::sleep(Duration::from_millis(10));
+        }
+        server.sql(call)
+    })
 }
 
 /// The number of advisory locks on the server.

@@ -1,6 +1,6 @@
 //! Calls on existing holds.
 
-use std::{cell::Cell, sync::Arc, thread, time::Duration};
+use std::{cell::Cell, sync::Arc, time::Duration};
 
 use futures::future::join_all;
 use pawl_e2e::server::{
@@ -15,6 +15,7 @@ use pawl_lock::{
     profile::Profile,
 };
 use pawl_sidecar::backend::postgres::{PostgresMode, SchemaName, schema_sql};
+use serde_json::json;
 use tokio::time::{Instant, sleep};
 
 use crate::test_all::postgres::helpers::*;
@@ -62,7 +63,7 @@ async fn a_renewal_can_bring_a_new_token() {
     }
 }
 
-/// Renewals of the same moment share a statement. A hold that needs more is renewed alone, and delays no other.
+/// Renewals of the same moment share a statement. A hold whose row is locked delays no other.
 #[tokio::test]
 async fn renewals_of_one_moment_share_a_statement() {
     const HOLDS: usize = 200;
@@ -80,7 +81,7 @@ async fn renewals_of_one_moment_share_a_statement() {
         let holds: Vec<_> = keys.map(|key| attempt(&key)).collect();
         let granted = join_all(holds.iter().map(|hold| a.take(hold))).await;
         let_go(&a.backend, &holds[7], granted[7]).await;
-        let before = (sent("renew_locks("), sent("renew_lock("));
+        let before = sent("renew_locks(");
         let locker = lock_row(&server, &holds[8].key).await;
         let answered = Cell::new(0);
         let renewals = holds.iter().zip(&granted).map(|(hold, granted)| {
@@ -101,13 +102,9 @@ async fn renewals_of_one_moment_share_a_statement() {
             renewed[8].1, HOLDS,
             "{mode:?}: others waited for the locked row"
         );
-        // One for each connection, and one for each of the two holds that need more, which is repeated while the row is locked.
-        let after = (sent("renew_locks("), sent("renew_lock("));
-        assert!(
-            after.0 - before.0 <= 2,
-            "{mode:?}: {before:?}, then {after:?}"
-        );
-        assert!((2..=10).contains(&(after.1 - before.1)), "{mode:?}");
+        // One for all, and repetitions while the row is locked.
+        let statements = sent("renew_locks(") - before;
+        assert!((2..=8).contains(&statements), "{mode:?}: {statements}");
     }
 }
 
@@ -224,18 +221,18 @@ async fn a_row_that_stays_locked_costs_no_other_hold() {
 fn a_joint_call_grants_a_repeated_attempt_once() {
     let server = PostgresServer::start(PostgresOptions::default());
     server.sql(&schema_sql(&SchemaName::default()));
+    let requests = [("a", 1), ("b", 2), ("a", 1)].map(|(key, hold)| {
+        json!({"key": key, "hold": format!("{hold:032}"), "ttl_ms": 60_000, "idle": false, "owner": "me"})
+    });
+    let requests = json!(requests);
     for round in ["new", "used"] {
-        let holds = ["1", "2", "1"].map(|n| format!("'00000000-0000-0000-0000-00000000000{n}'"));
-        let holds = holds.join(", ");
         let acquired = server.sql(&format!(
-            "SELECT place FROM pawl.acquire_locks('s', ARRAY['a', 'b', 'a'], ARRAY[{holds}]::uuid[], \
-             ARRAY[60000, 60000, 60000], ARRAY['me', 'me', 'me'], ARRAY[false, false, false], 'c', 9000000000000000, NULL) ORDER BY 1"
+            "SELECT FROM pawl.enter_epoch(60000) OFFSET 1; SELECT json_typeof(answer) \
+             FROM json_array_elements(pawl.acquire_locks('s', '{requests}', 'c', 9000000000000000)::json) answer"
         ));
-        assert_eq!(acquired, ["1", "2"], "{round}");
-        let released = server.sql(&format!(
-            "SELECT * FROM pawl.release_locks('s', ARRAY['a', 'b', 'a'], ARRAY[{holds}]::uuid[], NULL) ORDER BY 1"
-        ));
-        assert_eq!(released, ["1", "2"], "{round}");
+        assert_eq!(acquired, ["object", "object", "null"], "{round}");
+        let released = server.sql(&format!("SELECT pawl.release_locks('s', '{requests}')"));
+        assert_eq!(released, ["[true,true,null]"], "{round}");
     }
 }
 
@@ -250,9 +247,7 @@ async fn callers_at_the_same_time_share_statements() {
     let sent = || {
         let log = server.log();
         let executed = log.lines().filter(|line| line.contains("execute"));
-        executed
-            .filter(|line| !line.contains("unlock_unused"))
-            .count()
+        executed.filter(|line| !line.contains("show_holds")).count()
     };
     for mode in MODES {
         let sidecars = [(); 2].map(|()| Sidecar::at(&server, mode));
@@ -310,25 +305,20 @@ async fn let_go_all(sidecar: &Sidecar, held: Vec<(AcquireRequest, Granted)>) {
 /// An acquire that waits for the row of its key decides on what the row says afterwards, not on what its statement saw first.
 #[test]
 fn an_acquire_decides_after_it_has_waited_for_the_row() {
-    const HOLD: &str = "00000000-0000-0000-0000-00000000000";
     let server = PostgresServer::start(PostgresOptions::default());
-    let acquire = |key: &str, hold: u32, age: &str| {
-        format!(
-            "SELECT status FROM pawl.acquire_lock('s', '{key}', '{HOLD}{hold}', false, 60000, true, {age}, 60000, false, 0, \
-             'me', 'c', 9000000000000000, NULL);"
-        )
-    };
-    let release = |key: &str, hold: u32| {
-        format!("SELECT was_owner FROM pawl.release_lock('s', '{key}', '{HOLD}{hold}', NULL);")
-    };
+    let acquire = acquire_sql;
+    let release =
+        |key: &str, hold: u32| format!("SELECT pawl.release_lock('s', '{key}', '{hold:032}');");
     server.sql(&schema_sql(&SchemaName::default()));
     for key in ["new", "used"] {
         if key == "used" {
             assert_eq!(server.sql(&acquire(key, 1, "NULL")), ["granted"]);
-            assert_eq!(server.sql(&release(key, 1)), ["t"]);
+            assert_eq!(server.sql(&release(key, 1)), ["true"]);
         }
-        let abandoned =
-            format!("SELECT status FROM pawl.abandon_lock('s', '{key}', '{HOLD}2', 60000, NULL);");
+        let abandoned = format!(
+            "SELECT pawl.abandon_lock('s', '{key}', '{:032}', 60000);",
+            2
+        );
         let place = [
             acquire(key, 3, "NULL"),
             acquire(key, 4, "1000"),
@@ -337,17 +327,11 @@ fn an_acquire_decides_after_it_has_waited_for_the_row() {
         .concat();
         // An abandoned attempt, and a place in the queue of a free key.
         for (change, hold, expected) in [(abandoned, 2, "late"), (place, 5, "busy")] {
-            // The change is committed when the acquire waits for it.
-            let wait = "DO $$ BEGIN WHILE NOT EXISTS (SELECT FROM pg_stat_activity WHERE wait_event_type = 'Lock') LOOP \
-                        PERFORM pg_sleep(0.01); PERFORM pg_stat_clear_snapshot(); END LOOP; END $$;";
-            thread::scope(|scope| {
-                scope.spawn(|| server.sql(&format!("BEGIN; {change} {wait} COMMIT")));
-                let sleeps = "SELECT count(*) FROM pg_stat_activity WHERE wait_event = 'PgSleep'";
-                while server.sql(sleeps) != ["1"] {
-                    thread::sleep(Duration::from_millis(10));
-                }
-                assert_eq!(server.sql(&acquire(key, hold, "NULL")), [expected], "{key}");
-            });
+            assert_eq!(
+                during(&server, &change, &acquire(key, hold, "NULL")),
+                [expected],
+                "{key}"
+            );
         }
         server.sql("DELETE FROM pawl.waiters");
     }
@@ -364,16 +348,17 @@ fn a_batch_of_renewals_reads_only_its_own_rows() {
     });
     server.sql(&schema_sql(&SchemaName::default()));
     let granted = server.sql(&format!(
-        "SELECT count(*) FROM generate_series(1, {KEYS}) n, LATERAL pawl.acquire_lock('s', 'k' || n, \
-         lpad(n::text, 32, '0')::uuid, false, 60000, true, NULL, 60000, false, 0, 'me', 'c', 9000000000000000, NULL) \
-         WHERE status = 'granted'"
+        "SELECT FROM pawl.enter_epoch(60000) OFFSET 1; SELECT count(pawl.acquire_free('s', 'k' || n, lpad(n::text, 32, '0')::uuid, \
+         60000, false, 'me', 'c', 9000000000000000)) FROM generate_series(1, {KEYS}) n"
     ));
     assert_eq!(granted, [KEYS.to_string()]);
-    let numbers = format!("FROM generate_series(1, {HOLDS}) n");
+    let requests = format!(
+        "SELECT json_agg(json_build_object('key', 'k' || n, 'hold', lpad(n::text, 32, '0'), 'shared', false, 'ttl_ms', 60000, \
+         'owner', 'me')) FROM generate_series(1, {HOLDS}) n"
+    );
     let renewed = server.sql(&format!(
-        "BEGIN; SELECT count(*) FROM pawl.renew_locks('s', ARRAY(SELECT 'k' || n {numbers}), \
-         ARRAY(SELECT lpad(n::text, 32, '0')::uuid {numbers}), ARRAY(SELECT 60000::bigint {numbers}), \
-         ARRAY(SELECT 'me' {numbers}), NULL); \
+        "BEGIN; SELECT count(*) FROM json_array_elements(pawl.renew_locks('s', ({requests}), 60000)::json) answer \
+         WHERE answer -> 'error' IS NULL; \
          SELECT seq_tup_read + idx_tup_fetch FROM pg_stat_xact_user_tables WHERE relname = 'locks'; COMMIT"
     ));
     let [count, read] = &*renewed else {

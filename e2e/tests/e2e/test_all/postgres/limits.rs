@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
+use futures::future::join_all;
 use pawl_e2e::server::postgres::{PostgresOptions, PostgresServer};
 use pawl_lock::{
-    Backend, Owner,
+    Backend,
     backend::{Abandoned, AcquireRequest, Acquired, Category, Outcome},
-    lease::Mode,
 };
 use pawl_sidecar::backend::postgres::{Postgres, PostgresMode};
 use tokio::time::{Instant, sleep, timeout};
@@ -97,46 +97,27 @@ async fn a_read_only_server_grants_nothing_and_loses_nothing() {
     }
 }
 
-/// P7: the server's lock table is full. The error says so, the failed acquire leaves nothing behind, and existing holds
-/// remain.
+/// P7: a session takes only its share of the server's lock table, however many keys it holds. So that table is never full.
 #[tokio::test]
-async fn a_full_lock_table_is_reported() {
+async fn holds_do_not_fill_the_lock_table() {
     let server = PostgresServer::start(PostgresOptions {
         max_connections: 10,
-        settings: vec![
-            ("max_locks_per_transaction", "10".to_owned()),
-            ("max_worker_processes", "0".to_owned()),
-            ("autovacuum", "off".to_owned()),
-        ],
+        settings: vec![("max_locks_per_transaction", "10".to_owned())],
         ..PostgresOptions::default()
     });
     let a = Sidecar::at(&server, PostgresMode::Advisory);
-    let mut held = Vec::new();
-    let error = loop {
-        let request = attempt(&format!("k{}", held.len()));
-        match a.backend.acquire(&request).await {
-            Ok(Acquired::Granted(granted)) => held.push((request, granted)),
-            Ok(busy) => panic!("{busy:?}"),
-            Err(error) => break error,
-        }
-        assert!(held.len() < 20_000, "its lock table has no end");
-    };
-    assert_eq!(
-        (error.category(), error.outcome()),
-        (Category::Full, Outcome::NotApplied),
-        "{error}"
-    );
-    let (request, granted) = held.pop().expect("some were granted");
-    let last = held.last().expect("some were granted");
-    assert_eq!(a.renew(&last.0, last.1).await, EXTENDED);
-    let released = a.backend.release(&release(&request, granted)).await;
-    assert!(released.expect("a release needs no room").was_owner);
-    assert!(!a.has_lost_a_session());
-    a.take(&attempt("room-again")).await;
-    for (request, granted) in held {
-        let released = a.backend.release(&release(&request, granted)).await;
-        assert!(released.expect("a release needs no room").was_owner);
-    }
+    let held = (0..3_000).map(async |number| {
+        let request = attempt(&format!("k{number}"));
+        (take(&a.backend, &request).await, request)
+    });
+    let held = join_all(held).await;
+    until_locks(&server, 10).await;
+    join_all(
+        held[1..]
+            .iter()
+            .map(|(granted, request)| let_go(&a.backend, request, *granted)),
+    )
+    .await;
     until_locks(&server, 1).await;
 }
 
@@ -159,37 +140,6 @@ async fn cancelled_waiters_leave_no_orphan() {
     assert_eq!(server.sql("SELECT count(*) FROM pawl.holds"), ["1"]);
     a.backend.release(&release(&held, granted)).await.unwrap();
     b.take(&attempt("k")).await;
-}
-
-/// If a call is neither awaited nor abandoned, the session releases its lock when the ttl expires.
-#[tokio::test]
-async fn a_forgotten_call_ends_with_its_ttl() {
-    let server = PostgresServer::start(PostgresOptions::default());
-    let a = Sidecar::at(&server, PostgresMode::Advisory);
-    a.take(&attempt("other")).await;
-    let request = AcquireRequest {
-        ttl: ttl(Duration::from_millis(400)),
-        ..attempt("k")
-    };
-    // The first poll waits for other requests of the same moment, and the second one sends the call. Its answer is not awaited.
-    let mut call = Box::pin(a.backend.acquire(&request));
-    for _ in 0..2 {
-        assert!(futures::poll!(&mut call).is_pending());
-    }
-    drop(call);
-    // The connection's task writes the call during this sleep.
-    sleep(Duration::from_millis(5)).await;
-    let start = Instant::now();
-    let granted = "SELECT count(*) FROM pawl.locks WHERE key = 'k' AND token > 0";
-    while server.sql(granted) != ["1"] {
-        assert!(start.elapsed() < PATIENCE, "the call was not made");
-        sleep(Duration::from_millis(1)).await;
-    }
-    while locks(&server) > 1 {
-        assert!(start.elapsed() < PATIENCE, "the lock is never free");
-        sleep(Duration::from_millis(5)).await;
-    }
-    assert!(!a.has_lost_a_session());
 }
 
 /// A call that reaches the server only after its ttl is refused, because its caller has given up and may not learn of
@@ -243,49 +193,4 @@ async fn an_abandoned_attempt_is_never_granted() {
             .expect("it is answered");
         server.sql("DELETE FROM pawl.locks");
     }
-}
-
-/// A call may be rolled back after it took the session's advisory lock. The lock is released soon, whether or not the
-/// caller received the error, and does not block other callers.
-#[tokio::test]
-async fn a_call_that_fails_halfway_leaves_no_lock() {
-    let server = PostgresServer::start(PostgresOptions::default());
-    let [a, b] = [(); 2].map(|()| Sidecar::at(&server, PostgresMode::Advisory));
-    a.take(&attempt("other")).await;
-    server.sql(
-        "CREATE FUNCTION fail() RETURNS trigger LANGUAGE plpgsql AS \
-         $$ BEGIN RAISE EXCEPTION USING ERRCODE = 'query_canceled'; END $$",
-    );
-    for table in ["locks", "sharers"] {
-        // The trigger is deferred, so the call fails at the end of its transaction.
-        server.sql(&format!(
-            "CREATE CONSTRAINT TRIGGER fail AFTER INSERT OR UPDATE ON pawl.{table} DEFERRABLE INITIALLY DEFERRED \
-             FOR EACH ROW WHEN (NEW.owner = 'unlucky') EXECUTE FUNCTION fail()"
-        ));
-    }
-    let unlucky = |name, mode| AcquireRequest {
-        mode,
-        owner: Owner::try_new("unlucky").unwrap(),
-        ..attempt(name)
-    };
-    for mode in [Mode::Exclusive, Mode::Shared] {
-        let request = unlucky("heard", mode);
-        let error = a.backend.acquire(&request).await.expect_err("it fails");
-        assert_eq!(
-            (error.category(), error.outcome()),
-            (Category::Unavailable, Outcome::NotApplied),
-            "{error}"
-        );
-        let next = attempt("heard");
-        let granted = take(&b.backend, &next).await;
-        let_go(&b.backend, &next, granted).await;
-        until_locks(&server, 1).await;
-    }
-    drop(futures::poll!(
-        a.backend.acquire(&unlucky("unheard", Mode::Exclusive))
-    ));
-    let next = attempt("unheard");
-    let granted = a.take(&next).await;
-    let_go(&a.backend, &next, granted).await;
-    until_locks(&server, 1).await;
 }

@@ -6,7 +6,7 @@ use pawl_e2e::server::{
     pgbouncer::PgBouncer,
     postgres::{PostgresOptions, PostgresServer, boot_clock},
 };
-use pawl_lock::{Deadline, backend::AcquireRequest};
+use pawl_lock::{Backend, Deadline, backend::AcquireRequest};
 use pawl_sidecar::backend::postgres::PostgresMode;
 use tokio::time::{Instant, sleep};
 
@@ -193,7 +193,7 @@ impl Restore {
             Self::DataOnly => {
                 server.sql(
                     "TRUNCATE pawl.schema_version, pawl.locks, pawl.sharers, pawl.waiters, pawl.abandoned, pawl.fences, \
-                     pawl.sessions, pawl.epochs, pawl.marks",
+                     pawl.pulses, pawl.epochs, pawl.marks",
                 );
                 restore("postgres", &["--data-only"]);
             }
@@ -246,6 +246,27 @@ async fn a_restore_grants_nothing_that_may_be_held() {
         server.end_pause();
         let next = b.take(&waiting("k")).await;
         assert!(next.token > granted.token, "{restore:?}");
+    }
+}
+
+/// The tables are dropped while a key is held. They begin with the pause of a restore, whether a sidecar creates them that has used
+/// them, or a new one that sees the hold in `pg_locks`.
+#[tokio::test]
+async fn dropped_tables_grant_nothing_that_may_be_held() {
+    for mode in MODES {
+        let server = PostgresServer::start(PostgresOptions::default());
+        let a = Sidecar::at(&server, mode);
+        a.take(&attempt("k")).await;
+        until_locks(&server, usize::from(mode == PostgresMode::Advisory)).await;
+        server.sql("DROP SCHEMA pawl CASCADE");
+        if mode == PostgresMode::Row {
+            assert!(a.backend.check().await.is_err());
+            a.backend.check().await.expect("it has created them");
+        }
+        let b = Sidecar::at(&server, mode);
+        assert!(b.is_busy(&attempt("k")).await, "{mode:?}");
+        server.end_pause();
+        b.take(&attempt("k")).await;
     }
 }
 

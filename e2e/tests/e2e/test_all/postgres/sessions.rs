@@ -204,9 +204,8 @@ async fn a_terminated_session_costs_no_hold() {
     let granted = a.take(&request).await;
     assert_ne!(granted.session, 0);
     assert!(b.is_busy(&attempt("k")).await);
-    server.sql(
-        "SELECT pg_terminate_backend(s.pid) FROM pawl.locks l JOIN pawl.sessions s ON s.id = l.session",
-    );
+    until_locks(&server, 1).await;
+    server.sql("SELECT pg_terminate_backend(pid) FROM pg_locks WHERE locktype = 'advisory'");
     let ended = Instant::now();
     let lost = BackendEvent::SessionLost {
         session: granted.session,
@@ -225,7 +224,8 @@ async fn a_terminated_session_costs_no_hold() {
     };
     let (renewed, ()) = tokio::join!(told, wanted);
     assert_eq!(renewed, EXTENDED);
-    assert_eq!(locks(&server), 1, "the next session took the lock");
+    // The next session takes the lock.
+    until_locks(&server, 1).await;
     let_go(&a.backend, &request, granted).await;
     let next = b.take(&attempt("k")).await;
     assert!(next.token > granted.token);

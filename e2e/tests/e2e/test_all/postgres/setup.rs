@@ -56,28 +56,6 @@ async fn a_pooler_is_found_and_only_rows_go_through_it() {
     assert!(leaked.is_empty(), "{leaked:?}");
 }
 
-/// A call that runs in the session of another client has no effect, even if the first check found no pooler.
-#[tokio::test]
-async fn a_call_in_another_session_does_nothing() {
-    let server = PostgresServer::start(PostgresOptions::default());
-    let backend = Postgres::new(at(&server.url(), PostgresMode::Advisory));
-    take(&backend, &attempt("k")).await;
-    let session = &server.sql("SELECT id FROM pawl.sessions")[0];
-    let hold = "00000000-0000-0000-0000-000000000001";
-    for call in [
-        format!(
-            "acquire_lock('s', 'other', '{hold}', false, 1000, true, NULL, NULL, false, 0, 'o', 'c', 9e18::int8, '{session}')"
-        ),
-        format!("renew_lock('=test', 'k', '{hold}', false, 1000, 'o', '{session}', false)"),
-        format!("release_lock('=test', 'k', '{hold}', '{session}')"),
-        format!("abandon_lock('=test', 'k', '{hold}', 1000, '{session}')"),
-    ] {
-        let status = server.sql(&format!("SELECT status FROM pawl.{call}"));
-        assert_eq!(status, ["moved"], "{call}");
-    }
-    assert_eq!(server.sql("SELECT key FROM pawl.locks"), ["k"]);
-}
-
 /// A role may default to repeatable read, which a sidecar cannot change behind a pooler. Calls are then retried more
 /// often, but exclusion holds.
 #[tokio::test]
@@ -134,10 +112,8 @@ async fn another_isolation_level_costs_retries_only() {
 #[tokio::test]
 async fn sidecars_that_start_together_make_one_schema() {
     let server = PostgresServer::start(PostgresOptions::default());
-    let backends: Vec<Postgres> = (0..6)
-        .map(|n| Postgres::new(at(&server.url(), MODES[n % 2])))
-        .collect();
-    for backend in &backends {
+    let backends: Vec<_> = (0..6).map(|n| Sidecar::at(&server, MODES[n % 2])).collect();
+    for Sidecar { backend, .. } in &backends {
         let request = attempt("k");
         let granted = take(backend, &request).await;
         let_go(backend, &request, granted).await;
@@ -149,7 +125,10 @@ async fn sidecars_that_start_together_make_one_schema() {
     assert!(server.sql(replaced).is_empty());
     let sessions =
         "SELECT count(*) FROM pg_stat_activity WHERE application_name LIKE 'pawl/test-%'";
-    assert_eq!(server.sql(sessions), [(3 + 3 * 2).to_string()]);
+    until("each has its connections", || {
+        server.sql(sessions) == [(3 + 3 * 2).to_string()]
+    })
+    .await;
     drop(backends);
     let start = Instant::now();
     while server.sql(sessions) != ["0"] {
@@ -221,11 +200,11 @@ async fn a_role_without_rights_works_on_a_schema_made_for_it() {
     let backend = Postgres::new(as_app(PostgresMode::Advisory));
     take(&backend, &attempt("k")).await;
     assert!(backend.inspect(&Key::try_new("k").unwrap()).await.is_ok());
-    let purged = server.sql("SET ROLE app; SELECT deleted FROM team_locks.purge(10)");
+    let purged = server.sql("SET ROLE app; SELECT team_locks.purge(10)");
     assert_eq!(purged.last().map(String::as_str), Some("0"));
 }
 
-/// Two keys have the same 64-bit hash: the second is refused with the reason, and never shares the row and the lock of
+/// Two keys have the same 64-bit hash: the second is refused with the reason, and never shares the row of
 /// the first.
 #[tokio::test]
 async fn a_hash_collision_is_an_error() {
@@ -268,7 +247,8 @@ async fn cleanup_deletes_only_expired_rows() {
     let server = PostgresServer::start(PostgresOptions::default());
     let backend = Postgres::new(at(&server.url(), PostgresMode::Advisory));
     let (held, gone) = (attempt("held"), attempt("gone"));
-    take(&backend, &held).await;
+    let granted = take(&backend, &held).await;
+    backend.renew(&renewal(&held, granted)).await.unwrap();
     let before = take(&backend, &gone).await;
     let_go(&backend, &gone, before).await;
     backend
@@ -284,16 +264,16 @@ async fn cleanup_deletes_only_expired_rows() {
             .parse()
             .unwrap()
     };
-    let tables = ["locks", "waiters", "abandoned", "sessions", "fences"];
+    let tables = ["locks", "waiters", "abandoned", "pulses", "fences"];
     let fresh = tables.map(count);
-    assert_eq!(server.sql("SELECT deleted FROM pawl.purge(100)"), ["0"]);
+    assert_eq!(server.sql("SELECT pawl.purge(100)"), ["0"]);
     assert_eq!(tables.map(count), fresh, "all of it is in use");
     assert_eq!(fresh, [3, 1, 1, 1, 0]);
 
     for sql in [
         "UPDATE pawl.locks SET used_on = used_on - 2",
         "UPDATE pawl.abandoned SET keep_until = clock_timestamp()",
-        "INSERT INTO pawl.sessions SELECT gen_random_uuid(), 1, clock_timestamp() - interval '1 hour', 'dead' FROM generate_series(1, 25)",
+        "INSERT INTO pawl.pulses SELECT n, 1, clock_timestamp() - interval '1 hour' FROM generate_series(1, 25) n",
         "INSERT INTO pawl.locks (id, scope, key, used_on) SELECT n, 'old', n, '2020-01-01' FROM generate_series(1, 25) n",
         "INSERT INTO pawl.fences (scope, key, highest, used_on) SELECT 'old', n, 1, '2020-01-01' FROM generate_series(1, 25) n",
         // The tokens of this key are higher than the clock, which would give it a lower one after the deletion.
@@ -302,11 +282,11 @@ async fn cleanup_deletes_only_expired_rows() {
         server.sql(sql);
     }
     assert_eq!(
-        server.sql("SELECT deleted FROM pawl.purge(10)"),
+        server.sql("SELECT pawl.purge(10)"),
         ["10"],
         "a bounded step"
     );
-    while server.sql("SELECT deleted FROM pawl.purge(10)") != ["0"] {}
+    while server.sql("SELECT pawl.purge(10)") != ["0"] {}
     assert_eq!(
         tables.map(count),
         [2, 1, 0, 1, 0],

@@ -8,14 +8,12 @@
 -- A dump or a copy contains the mark too. So the epoch names the transaction that wrote it, which is that of the restore
 -- afterwards (xmin), and the mark names its database, which a copy of the files does not change.
 
--- Makes the commit of this transaction wait for the disk, because the answer relies on it.
-CREATE OR REPLACE FUNCTION "pawl".be_durable() RETURNS void
-LANGUAGE plpgsql AS $$
-BEGIN
-  IF current_setting('synchronous_commit') IN ('off', 'local') THEN
-    PERFORM set_config('synchronous_commit', 'on', true);
-  END IF;
-END
+-- Sets whether the commit of this transaction waits for the disk. Always true, so that it can be the condition of a call.
+CREATE OR REPLACE FUNCTION "pawl".commit_as(p_durable boolean) RETURNS boolean
+LANGUAGE sql VOLATILE AS $$
+  SELECT CASE WHEN NOT p_durable THEN set_config('synchronous_commit', 'off', true)
+              WHEN current_setting('synchronous_commit') IN ('off', 'local') THEN set_config('synchronous_commit', 'on', true)
+              ELSE '' END IS NOT NULL
 $$;
 
 -- The cluster and the database that serve this connection. A server process has the same ones until it ends, so it caches
@@ -66,7 +64,7 @@ DECLARE
   v_history CONSTANT text := "pawl".history();
   v_now timestamptz;
 BEGIN
-  PERFORM "pawl".be_durable();
+  PERFORM "pawl".commit_as(true);
   SELECT e.* INTO STRICT v_epoch FROM "pawl".epochs e FOR UPDATE;
   v_now := clock_timestamp();
   IF NOT EXISTS (SELECT FROM "pawl".marks m WHERE m.xmin = v_epoch.mark AND m.system = v_system) THEN
@@ -97,7 +95,7 @@ $$;
 
 -- Returns the epoch for a call with this ttl. Must be called before any other row is locked, because it may change the epoch.
 --
--- The one exception is acquire_direct, which has locked the row of its key if that is not free. If a purge resets the longest
+-- The one exception is acquire_free, which has locked the row of its key if that is not free. If a purge resets the longest
 -- ttl at that moment, once a day, another call for the key may wait in the other order. Then the server ends one of the two
 -- after deadlock_timeout, without an effect.
 --

@@ -3,24 +3,28 @@
 -- The server inlines a function in SQL only if its body is not more volatile than declared, and only if it is not strict
 -- where its body is not. It plans every other such function again in each transaction, which takes longer than the call.
 
+-- date_part is faster than extract, which computes with decimal numbers.
 CREATE OR REPLACE FUNCTION "pawl".microseconds(p_at timestamptz) RETURNS bigint
-LANGUAGE sql STABLE STRICT AS $$ SELECT (extract(epoch FROM p_at) * 1000000)::bigint $$;
+LANGUAGE sql STABLE STRICT AS $$ SELECT (date_part('epoch', p_at) * 1000000)::bigint $$;
 
 CREATE OR REPLACE FUNCTION "pawl".milliseconds(p_span interval) RETURNS bigint
 LANGUAGE sql IMMUTABLE AS $$
-  SELECT CASE WHEN p_span < interval '0' THEN 0 ELSE ceil(extract(epoch FROM p_span) * 1000)::bigint END
+  SELECT CASE WHEN p_span < interval '0' THEN 0 ELSE ceil(date_part('epoch', p_span) * 1000)::bigint END
 $$;
 
--- Whether this is the caller's session. Behind a transaction pooler it may be another one.
-CREATE OR REPLACE FUNCTION "pawl".is_session(p_session uuid) RETURNS boolean
-LANGUAGE sql STABLE AS $$
-  SELECT p_session IS NULL OR current_setting('pawl.session', true) IS NOT DISTINCT FROM p_session::text
-$$;
-
--- The id of a key's row, and the number of its advisory lock: a hash of schema, scope and key.
+-- The id of a key's row: a hash of schema, scope and key.
 CREATE OR REPLACE FUNCTION "pawl".hash_key(p_scope text, p_key text) RETURNS bigint
-LANGUAGE sql IMMUTABLE AS $$
-  SELECT hashtextextended('pawl' || chr(10) || '"pawl"' || chr(10) || p_scope || chr(10) || p_key, 0)
+LANGUAGE sql IMMUTABLE AS $$ SELECT hashtextextended('"pawl"' || chr(10) || p_scope || chr(10) || p_key, 0) $$;
+
+-- When an exclusive hold ends, unless it is renewed.
+CREATE OR REPLACE FUNCTION "pawl".ends_at(p_expires_at timestamptz, p_pulse bigint) RETURNS timestamptz
+LANGUAGE plpgsql STABLE AS $$
+BEGIN
+  IF p_pulse IS NULL THEN
+    RETURN p_expires_at;
+  END IF;
+  RETURN greatest(p_expires_at, (SELECT p.expires_at FROM "pawl".pulses p WHERE p.id = p_pulse));
+END
 $$;
 
 -- Locks the key's row until the end of the transaction, and creates it if it is missing. It is another key's row if both
@@ -42,34 +46,24 @@ BEGIN
 END
 $$;
 
-CREATE OR REPLACE FUNCTION "pawl".try_advisory(p_id bigint, p_shared boolean) RETURNS boolean
-LANGUAGE sql VOLATILE AS $$
-  SELECT CASE WHEN p_shared THEN pg_try_advisory_lock_shared(p_id) ELSE pg_try_advisory_lock(p_id) END
+-- The oldest waiter that a hold blocks: [is_shared, age_ms].
+CREATE OR REPLACE FUNCTION "pawl".wanted(p_id bigint, p_hold uuid, p_shared boolean, p_now timestamptz) RETURNS json
+LANGUAGE plpgsql AS $$
+BEGIN
+  RETURN (
+    SELECT json_build_array(w.is_shared, "pawl".milliseconds(p_now - w.since)) FROM "pawl".waiters w
+    WHERE w.lock_id = p_id AND w.hold <> p_hold AND NOT (w.is_shared AND p_shared) AND w.keep_until > p_now
+    ORDER BY w.since, w.hold LIMIT 1
+  );
+END
 $$;
 
-CREATE OR REPLACE FUNCTION "pawl".unlock_advisory(p_id bigint, p_shared boolean) RETURNS boolean
-LANGUAGE sql VOLATILE AS $$
-  SELECT CASE WHEN p_shared THEN pg_advisory_unlock_shared(p_id) ELSE pg_advisory_unlock(p_id) END
-$$;
-
--- The processes that have a key's advisory lock. It searches all locks of the server, which is too slow for every call.
-CREATE OR REPLACE FUNCTION "pawl".advisory_pids(p_id bigint, p_shared boolean) RETURNS SETOF integer
-LANGUAGE sql VOLATILE AS $$
-  SELECT l.pid FROM pg_locks l
-  WHERE l.locktype = 'advisory' AND l.objsubid = 1 AND l.granted
-    AND l.database = (SELECT d.oid FROM pg_database d WHERE d.datname = current_database())
-    AND l.classid = ((p_id >> 32) & 4294967295)::oid AND l.objid = (p_id & 4294967295)::oid
-    AND (p_shared IS NULL OR l.mode = CASE WHEN p_shared THEN 'ShareLock' ELSE 'ExclusiveLock' END)
-$$;
-
--- The oldest waiter that a hold blocks.
-CREATE OR REPLACE FUNCTION "pawl".wanted(
-  p_id bigint, p_hold uuid, p_shared boolean, p_now timestamptz
-) RETURNS TABLE (wanted_shared boolean, wanted_for_ms bigint) LANGUAGE sql STABLE ROWS 1 AS $$
-  SELECT w.is_shared, "pawl".milliseconds(p_now - w.since)
-  FROM "pawl".waiters w
-  WHERE w.lock_id = p_id AND w.hold <> p_hold AND NOT (w.is_shared AND p_shared) AND w.keep_until > p_now
-  ORDER BY w.since, w.hold LIMIT 1
+-- A holder as answers show it; null without an owner.
+CREATE OR REPLACE FUNCTION "pawl".holder(
+  p_owner text, p_shared boolean, p_token bigint, p_held_for interval, p_left interval, p_idle boolean
+) RETURNS json LANGUAGE sql STABLE AS $$
+  SELECT CASE WHEN p_owner IS NOT NULL THEN json_build_array(
+    p_owner, p_shared, p_token, "pawl".milliseconds(p_held_for), "pawl".milliseconds(p_left), p_idle) END
 $$;
 
 -- Notifies the waiters at the head of the queue that the key may be free for them.
@@ -82,7 +76,7 @@ DECLARE
 BEGIN
   SELECT l.key, EXISTS (SELECT FROM "pawl".sharers s WHERE s.lock_id = p_id AND s.expires_at > p_now)
   INTO v_key, v_has_holders FROM "pawl".locks l
-  WHERE l.id = p_id AND l.has_others AND (l.hold IS NULL OR l.expires_at <= p_now);
+  WHERE l.id = p_id AND l.has_others AND (l.hold IS NULL OR "pawl".ends_at(l.expires_at, l.pulse) <= p_now);
   IF NOT FOUND THEN
     RETURN;
   END IF;
@@ -114,3 +108,29 @@ BEGIN
   WHERE h.channel <> p_channel AND h.channel NOT LIKE '-%';
 END
 $$;
+
+-- All holds, for administrators.
+CREATE OR REPLACE VIEW "pawl".holds AS
+SELECT h.* FROM (
+  SELECT l.scope, l.key, false AS is_shared, l.owner, l.token, l.since, "pawl".ends_at(l.expires_at, l.pulse) AS expires_at,
+         l.may_idle, l.id
+  FROM "pawl".locks l WHERE l.hold IS NOT NULL
+  UNION ALL
+  SELECT l.scope, l.key, true, s.owner, s.token, s.since, s.expires_at, false, l.id
+  FROM "pawl".sharers s JOIN "pawl".locks l ON l.id = s.lock_id
+) h WHERE h.expires_at > clock_timestamp();
+
+-- A beat does not read the rows of its holds. So if an administrator deletes one, its pulse stops, and its sidecar renews them
+-- one by one. Without a row (TRUNCATE) all pulses stop.
+CREATE OR REPLACE FUNCTION "pawl".stop_pulse() RETURNS trigger
+LANGUAGE plpgsql AS $$
+BEGIN
+  UPDATE "pawl".pulses p SET is_stopped = true WHERE NOT p.is_stopped AND p.id = coalesce(OLD.pulse, p.id);
+  RETURN NULL;
+END
+$$;
+DROP TRIGGER IF EXISTS deleted ON "pawl".locks;
+CREATE TRIGGER deleted AFTER DELETE ON "pawl".locks FOR EACH ROW WHEN (OLD.pulse IS NOT NULL)
+EXECUTE FUNCTION "pawl".stop_pulse();
+DROP TRIGGER IF EXISTS truncated ON "pawl".locks;
+CREATE TRIGGER truncated AFTER TRUNCATE ON "pawl".locks EXECUTE FUNCTION "pawl".stop_pulse();

@@ -27,25 +27,26 @@ END
 $$;
 
 -- One row for each key that was used since yesterday, with its exclusive hold. The hold lasts until its sidecar releases it
--- or the server's clock reaches expires_at, even if its session ends before. Every call that changes holds or waiters of
+-- or the server's clock reaches its end (ends_at), even if its session ends before. Every call that changes holds or waiters of
 -- a key locks this row first, so that these calls run one after another.
 CREATE TABLE IF NOT EXISTS "pawl".locks (
-  -- A hash of schema, scope and key, and the number of the key's advisory lock. Two keys with one hash are refused.
+  -- A hash of schema, scope and key. Two keys with one hash are refused.
   id bigint PRIMARY KEY,
   scope text NOT NULL,
   key text NOT NULL,
-  -- The last token that was granted, exclusive or shared, and its epoch.
+  -- The last token that was granted, exclusive or shared, the one before it, and the last one's epoch.
   token bigint NOT NULL DEFAULT 0,
+  token_before bigint,
   epoch integer NOT NULL DEFAULT 1,
   -- The exclusive hold; null after its release. An expired hold is kept until the next grant, because it shows when its
   -- holder was lost.
   hold uuid,
   owner text,
   channel text,
-  -- The session that has the key's advisory lock for this hold, in mode Advisory.
-  session uuid,
   since timestamptz,
   expires_at timestamptz,
+  -- The pulse that extends the hold beyond expires_at, from its first renewal on.
+  pulse bigint,
   -- Whether its sidecar may keep the hold without a lease.
   may_idle boolean NOT NULL DEFAULT false,
   -- False only if the key has neither places in the queue nor shared holds, and until when calls of an abandoned attempt may
@@ -57,6 +58,16 @@ CREATE TABLE IF NOT EXISTS "pawl".locks (
 ) WITH (fillfactor = 70, autovacuum_vacuum_scale_factor = 0.05);
 CREATE INDEX IF NOT EXISTS locks_used_on ON "pawl".locks (used_on);
 
+-- The heartbeat of a sidecar, one for each ttl. A beat extends all exclusive holds that refer to it.
+CREATE TABLE IF NOT EXISTS "pawl".pulses (
+  id bigint PRIMARY KEY,
+  -- It beats in this epoch alone, because another one may lack some of its holds.
+  epoch integer NOT NULL,
+  expires_at timestamptz NOT NULL,
+  -- It never beats again, because one of its holds was taken or deleted.
+  is_stopped boolean NOT NULL DEFAULT false
+) WITH (fillfactor = 70, autovacuum_vacuum_scale_factor = 0.05);
+
 -- Holds in shared mode.
 CREATE TABLE IF NOT EXISTS "pawl".sharers (
   lock_id bigint NOT NULL,
@@ -64,7 +75,6 @@ CREATE TABLE IF NOT EXISTS "pawl".sharers (
   token bigint NOT NULL,
   owner text NOT NULL,
   channel text NOT NULL,
-  session uuid,
   since timestamptz NOT NULL,
   expires_at timestamptz NOT NULL,
   PRIMARY KEY (lock_id, hold)
@@ -99,14 +109,6 @@ CREATE TABLE IF NOT EXISTS "pawl".fences (
 ) WITH (fillfactor = 70, autovacuum_vacuum_scale_factor = 0.05);
 CREATE INDEX IF NOT EXISTS fences_used_on ON "pawl".fences (used_on);
 
--- The sessions of mode Advisory. A process id alone does not identify a session, because the system reuses it.
-CREATE TABLE IF NOT EXISTS "pawl".sessions (
-  id uuid PRIMARY KEY,
-  pid integer NOT NULL,
-  started_at timestamptz NOT NULL,
-  identity text NOT NULL
-);
-
 -- The current epoch, in one row. An epoch ends when the server may have lost commits: see epochs.sql.
 CREATE TABLE IF NOT EXISTS "pawl".epochs (
   is_only boolean PRIMARY KEY DEFAULT true CHECK (is_only),
@@ -133,29 +135,3 @@ CREATE UNLOGGED TABLE IF NOT EXISTS "pawl".marks (
   is_only boolean PRIMARY KEY DEFAULT true CHECK (is_only),
   system text NOT NULL
 );
-
--- The answer to the request of a hold. A type of its own, because the server builds the description of a list of OUT
--- parameters anew for each call.
-DO $$
-BEGIN
-  IF to_regtype('"pawl".acquired') IS NULL THEN
-    CREATE TYPE "pawl".acquired AS (
-      status text, granted_token bigint, wanted_shared boolean, wanted_for_ms bigint, holder_name text,
-      holder_shared boolean, holder_token bigint, held_for_ms bigint, expires_in_ms bigint, places_ahead bigint,
-      retry_in_ms bigint, holder_idle boolean, server_us bigint
-    );
-  END IF;
-END
-$$;
-
--- All holds, for administrators.
-CREATE OR REPLACE VIEW "pawl".holds AS
-SELECT h.scope, h.key, h.is_shared, h.owner, h.token, h.since, h.expires_at, s.identity, s.pid
-FROM (
-  SELECT l.scope, l.key, false AS is_shared, l.owner, l.token, l.since, l.expires_at, l.session
-  FROM "pawl".locks l WHERE l.hold IS NOT NULL
-  UNION ALL
-  SELECT l.scope, l.key, true, h.owner, h.token, h.since, h.expires_at, h.session
-  FROM "pawl".sharers h JOIN "pawl".locks l ON l.id = h.lock_id
-) h LEFT JOIN "pawl".sessions s ON s.id = h.session
-WHERE h.expires_at > clock_timestamp();

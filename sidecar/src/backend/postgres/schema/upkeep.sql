@@ -1,92 +1,61 @@
 -- Pawl in Postgres: connections, inspection, and the removal of old rows. Version 1.
 
--- Whether the server process of a session exists. The start time of another role's session is hidden. Then only the process
--- id is compared, and an ended session seems to exist while another process has its id.
-CREATE OR REPLACE FUNCTION "pawl".is_alive(p_session uuid) RETURNS boolean
-LANGUAGE sql VOLATILE AS $$
-  SELECT EXISTS (
-    SELECT FROM "pawl".sessions s, pg_stat_get_activity(s.pid) a
-    WHERE s.id = p_session AND (a.backend_start IS NULL OR a.backend_start = s.started_at)
-  )
-$$;
-
--- Ends a session that its own sidecar has replaced. Only the recorded process is ended. Holds are not affected, because
--- they are in the rows. No sidecar ends another sidecar's session.
-CREATE OR REPLACE FUNCTION "pawl".end_session(p_session uuid) RETURNS void
-LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
-BEGIN
-  PERFORM pg_terminate_backend(s.pid)
-  FROM "pawl".sessions s, pg_stat_get_activity(s.pid) a
-  WHERE s.id = p_session AND a.backend_start = s.started_at AND s.pid <> pg_backend_pid();
-EXCEPTION WHEN insufficient_privilege THEN
-  -- The session was opened with another role, before the credentials changed. The server's keepalive will end it.
-  NULL;
-END
-$$;
-
--- Records the longest ttl that a policy allows.
-CREATE OR REPLACE FUNCTION "pawl".allow_ttl(p_max_ttl_ms bigint, OUT quiet_for_ms bigint)
-LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+-- Records the longest ttl that a policy allows, and answers the rest of the quiet time in milliseconds. It is the first call of a
+-- connection, so that a new epoch begins as early as possible.
+CREATE OR REPLACE FUNCTION "pawl".allow_ttl(p_max_ttl_ms bigint) RETURNS text
+LANGUAGE plpgsql SET lock_timeout = '2s' AS $$
 DECLARE
   v_epoch "pawl".epochs := "pawl".enter_epoch(0);
 BEGIN
   IF v_epoch.allowed_ms < p_max_ttl_ms THEN
     v_epoch := "pawl".change_epoch(0, p_max_ttl_ms);
   END IF;
-  quiet_for_ms := "pawl".milliseconds(v_epoch.quiet_until - clock_timestamp());
+  RETURN "pawl".milliseconds(v_epoch.quiet_until - clock_timestamp());
 END
 $$;
 
--- The first call of a connection. It begins a new epoch if necessary, so that the quiet time starts as early as possible.
--- With p_session the connection becomes a session that can have advisory locks.
-CREATE OR REPLACE FUNCTION "pawl".open_connection(
-  p_session uuid, p_identity text, p_max_ttl_ms bigint, OUT quiet_for_ms bigint
-) LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET lock_timeout = '2s' AS $$
+-- Shows holds in pg_locks, in mode Advisory: releases the advisory locks of some, and tries to take those of others. Answers for
+-- each request whether it succeeded. The two numbers of such a lock are the hashes of the schema and of the key.
+CREATE OR REPLACE FUNCTION "pawl".show_holds(p_scope text, p_requests json) RETURNS text
+LANGUAGE plpgsql AS $$
 BEGIN
-  quiet_for_ms := "pawl".allow_ttl(p_max_ttl_ms);
-  IF p_session IS NOT NULL THEN
-    -- Commits need not be durable: holds that a crash loses expire within the quiet time of the next epoch.
-    PERFORM set_config('pawl.session', p_session::text, false), set_config('synchronous_commit', 'off', false);
-    INSERT INTO "pawl".sessions (id, pid, started_at, identity)
-    SELECT p_session, a.pid, a.backend_start, p_identity FROM pg_stat_get_activity(pg_backend_pid()) a;
-  END IF;
+  RETURN (
+    SELECT json_agg(CASE WHEN x.shown AND x.shared THEN pg_try_advisory_lock_shared(k.schema, k.key)
+                         WHEN x.shown THEN pg_try_advisory_lock(k.schema, k.key)
+                         WHEN x.shared THEN pg_advisory_unlock_shared(k.schema, k.key)
+                         ELSE pg_advisory_unlock(k.schema, k.key) END)
+    FROM json_to_recordset(p_requests) x (key text, shared boolean, shown boolean),
+      LATERAL (SELECT hashtext('"pawl"') AS schema, hashtext(p_scope || chr(10) || x.key) AS key) k
+  );
 END
 $$;
 
--- The holders of a key and the number of waiters. Without a holder there is one row, with the number of waiters only.
-CREATE OR REPLACE FUNCTION "pawl".inspect(
-  p_scope text, p_key text,
-  OUT waiting bigint, OUT holder_name text, OUT holder_shared boolean, OUT holder_token bigint,
-  OUT held_for_ms bigint, OUT expires_in_ms bigint, OUT holder_idle boolean
-) RETURNS SETOF record LANGUAGE sql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
-  SELECT (
-      SELECT count(DISTINCT w.channel) FROM "pawl".waiters w
-      WHERE w.lock_id = asked.id AND w.keep_until > clock_timestamp()
-    ), h.owner, h.is_shared, h.token,
-    "pawl".milliseconds(clock_timestamp() - h.since), "pawl".milliseconds(h.expires_at - clock_timestamp()),
-    h.may_idle
-  FROM (SELECT "pawl".hash_key(p_scope, p_key) AS id) asked
-  LEFT JOIN LATERAL (
-    SELECT l.owner, false AS is_shared, l.token, l.since, l.expires_at, l.hold, l.may_idle FROM "pawl".locks l
-    WHERE l.id = asked.id AND l.hold IS NOT NULL
-    UNION ALL
-    SELECT s.owner, true, s.token, s.since, s.expires_at, s.hold, false FROM "pawl".sharers s WHERE s.lock_id = asked.id
-  ) h ON h.expires_at > clock_timestamp()
-  ORDER BY h.since, h.hold
+-- Answers [the number of sidecars that wait for a key, its holders].
+CREATE OR REPLACE FUNCTION "pawl".inspect(p_scope text, p_key text) RETURNS text
+LANGUAGE plpgsql AS $$
+DECLARE
+  v_id CONSTANT bigint := "pawl".hash_key(p_scope, p_key);
+  v_now CONSTANT timestamptz := clock_timestamp();
+BEGIN
+  RETURN json_build_array(
+    (SELECT count(DISTINCT w.channel) FROM "pawl".waiters w WHERE w.lock_id = v_id AND w.keep_until > v_now),
+    ARRAY(SELECT "pawl".holder(h.owner, h.is_shared, h.token, v_now - h.since, h.expires_at - v_now, h.may_idle)
+          FROM "pawl".holds h WHERE h.id = v_id ORDER BY h.since, h.token));
+END
 $$;
 
--- Deletes at most p_most unused rows from each table, and returns the largest number that was deleted from one table.
+-- Deletes at most p_most unused rows from each table, and answers the largest number that was deleted from one table.
 --
 -- A key's row can be deleted if it was not used since yesterday and the server's clock has passed its token, because the
 -- next token is never below the clock.
-CREATE OR REPLACE FUNCTION "pawl".purge(p_most integer, OUT deleted bigint)
-LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+CREATE OR REPLACE FUNCTION "pawl".purge(p_most bigint) RETURNS text
+LANGUAGE plpgsql AS $$
 DECLARE
+  v_deleted bigint;
   v_now CONSTANT timestamptz := clock_timestamp();
   v_today CONSTANT date := (v_now AT TIME ZONE 'UTC')::date;
   v_rows bigint;
 BEGIN
-  PERFORM set_config('synchronous_commit', 'off', true);
   -- The longest ttls are those of today and yesterday, so that a policy that once allowed an hour does not count forever.
   -- This row is locked first, as in change_epoch. All others are skipped if they are locked.
   UPDATE "pawl".epochs e
@@ -94,44 +63,51 @@ BEGIN
   WHERE e.turned_at < v_now - interval '1 day';
   DELETE FROM "pawl".waiters WHERE ctid = ANY (ARRAY(
     SELECT w.ctid FROM "pawl".waiters w WHERE w.keep_until <= v_now LIMIT p_most FOR UPDATE SKIP LOCKED));
-  GET DIAGNOSTICS deleted = ROW_COUNT;
+  GET DIAGNOSTICS v_deleted = ROW_COUNT;
   DELETE FROM "pawl".abandoned WHERE ctid = ANY (ARRAY(
     SELECT a.ctid FROM "pawl".abandoned a WHERE a.keep_until <= v_now LIMIT p_most FOR UPDATE SKIP LOCKED));
   GET DIAGNOSTICS v_rows = ROW_COUNT;
-  deleted := greatest(deleted, v_rows);
-  DELETE FROM "pawl".sessions WHERE ctid = ANY (ARRAY(
-    SELECT s.ctid FROM "pawl".sessions s
-    WHERE s.started_at <= v_now - interval '1 minute' AND NOT "pawl".is_alive(s.id)
-    LIMIT p_most FOR UPDATE SKIP LOCKED));
+  v_deleted := greatest(v_deleted, v_rows);
+  -- An expired pulse shows when its holders were lost, so it outlasts the longest lock delay.
+  DELETE FROM "pawl".pulses WHERE ctid = ANY (ARRAY(
+    SELECT p.ctid FROM "pawl".pulses p WHERE p.expires_at <= v_now - interval '15 minutes' LIMIT p_most FOR UPDATE SKIP LOCKED));
   GET DIAGNOSTICS v_rows = ROW_COUNT;
-  deleted := greatest(deleted, v_rows);
+  v_deleted := greatest(v_deleted, v_rows);
   -- An expired shared hold shows when its holder was lost, so it is kept as long as its key's row.
   DELETE FROM "pawl".sharers WHERE ctid = ANY (ARRAY(
     SELECT s.ctid FROM "pawl".locks l JOIN "pawl".sharers s ON s.lock_id = l.id
     WHERE l.used_on < v_today - 1 AND s.expires_at <= v_now - interval '1 day'
     LIMIT p_most FOR UPDATE OF s SKIP LOCKED));
   GET DIAGNOSTICS v_rows = ROW_COUNT;
-  deleted := greatest(deleted, v_rows);
+  v_deleted := greatest(v_deleted, v_rows);
   DELETE FROM "pawl".locks WHERE ctid = ANY (ARRAY(
     SELECT l.ctid FROM "pawl".locks l
     WHERE l.used_on < v_today - 1 AND l.token < "pawl".microseconds(v_now) / 1000
-      AND (l.hold IS NULL OR l.expires_at <= v_now - interval '1 day')
+      AND (l.hold IS NULL OR "pawl".ends_at(l.expires_at, l.pulse) <= v_now - interval '1 day')
       AND NOT EXISTS (SELECT FROM "pawl".sharers s WHERE s.lock_id = l.id)
       AND NOT EXISTS (SELECT FROM "pawl".waiters w WHERE w.lock_id = l.id)
     LIMIT p_most FOR UPDATE SKIP LOCKED));
   GET DIAGNOSTICS v_rows = ROW_COUNT;
-  deleted := greatest(deleted, v_rows);
+  v_deleted := greatest(v_deleted, v_rows);
   DELETE FROM "pawl".fences WHERE ctid = ANY (ARRAY(
     SELECT f.ctid FROM "pawl".fences f WHERE f.used_on < v_today - 30 LIMIT p_most FOR UPDATE SKIP LOCKED));
   GET DIAGNOSTICS v_rows = ROW_COUNT;
-  deleted := greatest(deleted, v_rows);
+  RETURN greatest(v_deleted, v_rows);
 END
 $$;
 
 INSERT INTO "pawl".schema_version (version) VALUES (1) ON CONFLICT (version) DO NOTHING;
 
--- Nothing can have been lost before the first epoch. It names the version's row, which is written before it.
+-- Nothing can have been lost before the first epoch, unless the tables were dropped: then a sidecar says so (pawl.was_used), or
+-- pg_locks still shows holds, and the epoch is one that has ended. It names the version's row, which is written before it.
 WITH mark AS (
   INSERT INTO "pawl".marks (system) SELECT "pawl".system_id() WHERE NOT EXISTS (SELECT FROM "pawl".epochs) RETURNING xmin
+), was AS (
+  SELECT current_setting('pawl.was_used', true) = 'true' OR EXISTS (
+    SELECT FROM pg_locks l JOIN pg_database d ON d.oid = l.database
+    WHERE l.locktype = 'advisory' AND l.objsubid = 2 AND l.classid = hashtext('"pawl"')::oid AND d.datname = current_database()
+  ) AS dropped
 )
-INSERT INTO "pawl".epochs (mark, number, history, quiet_until) SELECT mark.xmin, 1, "pawl".history(), 'epoch' FROM mark;
+INSERT INTO "pawl".epochs (mark, number, history, quiet_until)
+SELECT CASE WHEN was.dropped THEN '0' ELSE mark.xmin END, 1, CASE WHEN was.dropped THEN 'dropped' ELSE "pawl".history() END, 'epoch'
+FROM mark, was;

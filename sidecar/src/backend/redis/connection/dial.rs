@@ -1,12 +1,6 @@
 //! Makes a connection to a known server: socket, TLS, login, the server's properties, the subscription.
 
-use std::{
-    sync::{
-        Arc,
-        atomic::{AtomicBool, AtomicU64},
-    },
-    time::Duration,
-};
+use std::{sync::Arc, time::Duration};
 
 use arc_swap::ArcSwap;
 use pawl_kit::tls::tls_reason_in;
@@ -19,14 +13,14 @@ use rustix::net::sockopt;
 use tokio::{
     io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _},
     net::{TcpStream, UnixStream},
-    sync::watch,
     task::JoinSet,
-    time::{Instant, timeout},
+    time::timeout,
 };
 use tokio_rustls::{TlsConnector, client::TlsStream};
+use tokio_util::sync::CancellationToken;
 
 use super::{
-    Address, Connection, Endpoint, Kind, Notice, ServerInfo, Subscription, TlsSource,
+    Address, Endpoint, Kind, Notice, ServerInfo, Socket, Subscription, TlsSource,
     live::{is_forbidden, read_info},
 };
 use crate::backend::{
@@ -41,13 +35,15 @@ const KEEPALIVE: (Duration, Duration, u32) = (Duration::from_secs(10), Duration:
 /// How many commands are queued for the socket before callers have to wait.
 const QUEUE: usize = 256;
 
-/// Connects with RESP3, or with RESP2 if the server does not support it. `endpoint` names the server itself.
+/// Connects with RESP3, or with RESP2 if the server does not support it. `endpoint` names the server itself. The end of the
+/// connection cancels `left`.
 pub(super) async fn reach(
     endpoint: &Endpoint,
     subscription: Option<&Subscription>,
-) -> Result<Connection, Failure> {
-    match connect_by(endpoint, subscription, ProtocolVersion::RESP3).await {
-        Err(Refused::Resp3) => connect_by(endpoint, None, ProtocolVersion::RESP2)
+    left: &CancellationToken,
+) -> Result<Socket, Failure> {
+    match connect_by(endpoint, subscription, ProtocolVersion::RESP3, left).await {
+        Err(Refused::Resp3) => connect_by(endpoint, None, ProtocolVersion::RESP2, left)
             .await
             .map(|mut connection| {
                 connection.can_hear = subscription.is_none();
@@ -78,13 +74,14 @@ async fn connect_by(
     endpoint: &Endpoint,
     subscription: Option<&Subscription>,
     protocol: ProtocolVersion,
-) -> Result<Connection, Refused> {
+    left: &CancellationToken,
+) -> Result<Socket, Refused> {
     let unreachable = |error| unreachable(endpoint, &error);
     let address = match &endpoint.address {
         Address::Tcp { host, port } => (host.as_str(), *port),
         Address::Unix(path) => {
             let stream = UnixStream::connect(path).await.map_err(unreachable)?;
-            return greet(endpoint, subscription, protocol, stream).await;
+            return greet(endpoint, subscription, protocol, left, stream).await;
         }
         Address::Primary(_) => {
             return Err(unreachable(std::io::ErrorKind::AddrNotAvailable.into()).into());
@@ -94,9 +91,9 @@ async fn connect_by(
     set_options(&stream).map_err(|error| unreachable(error.into()))?;
     if let Some(tls) = &endpoint.tls {
         let stream = encrypt(endpoint, tls, address, stream).await?;
-        return greet(endpoint, subscription, protocol, stream).await;
+        return greet(endpoint, subscription, protocol, left, stream).await;
     }
-    match greet(endpoint, subscription, protocol, stream).await {
+    match greet(endpoint, subscription, protocol, left, stream).await {
         Err(Refused::Failure(failure))
             if matches!(failure.category, Category::Connection | Category::Protocol)
                 && speaks_tls(address).await =>
@@ -226,8 +223,9 @@ async fn greet<S>(
     endpoint: &Endpoint,
     subscription: Option<&Subscription>,
     protocol: ProtocolVersion,
+    left: &CancellationToken,
     stream: S,
-) -> Result<Connection, Refused>
+) -> Result<Socket, Refused>
 where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
@@ -257,11 +255,11 @@ where
                     failed(error)
                 }
             })?;
-    let (close, closed) = watch::channel(false);
     let mut running = JoinSet::new();
+    let left = left.clone();
     running.spawn(async move {
         driver.await;
-        let _ = close.send(true);
+        left.cancel();
     });
     // The name is for administrators, in CLIENT LIST. It is optional, because the ACL may forbid it.
     let named = commands.clone();
@@ -291,17 +289,12 @@ where
             Err(error) => return Err(failed(error)),
         },
     };
-    Ok(Connection {
+    Ok(Socket {
         commands,
         server_name,
         first_uptime: server.uptime,
         server: ArcSwap::from_pointee(server),
         can_hear,
-        closed,
-        retired: AtomicBool::new(false),
-        made: Instant::now(),
-        silent_since: AtomicU64::new(0),
-        heard_at: AtomicU64::new(0),
         waits: Joint::in_turns(usize::MAX),
         _driver: running,
     })

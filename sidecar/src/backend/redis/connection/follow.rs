@@ -10,7 +10,7 @@ use super::{Link, Sentinels};
 const ASK_EVERY: Duration = Duration::from_secs(30);
 
 impl Sentinels {
-    /// Watches for failovers, and moves `links` to the new primary. Ends only when it is dropped, which is safe at any time.
+    /// Watches for failovers, and has `links` leave the old primary. Ends only when it is dropped, which is safe at any time.
     pub async fn follow(&self, links: &[&Link]) {
         let announced = Arc::new(Notify::new());
         let look = async {
@@ -18,8 +18,13 @@ impl Sentinels {
                 // Either way it is time to ask.
                 drop(timeout(ASK_EVERY, announced.notified()).await);
                 if let Ok(address) = self.primary().await {
-                    for link in links {
-                        link.move_to(&address).await;
+                    let (primary, open) = (
+                        address.name(),
+                        links.iter().filter_map(|link| link.current()),
+                    );
+                    for old in open.filter(|open| open.server_name != primary) {
+                        tracing::info!(from = %old.server_name, to = %primary, "the Sentinels name another primary");
+                        old.leave();
                     }
                 }
             }

@@ -27,9 +27,10 @@ use tokio::{
     sync::Notify,
     time::{Instant, sleep, timeout, timeout_at},
 };
+use tokio_util::sync::CancellationToken;
 
 use super::{
-    Address, Connection, CredentialsSource, Endpoint, Kind, Subscription, TlsSource, dial::reach,
+    Address, CredentialsSource, Endpoint, Kind, Socket, Subscription, TlsSource, dial::reach,
 };
 use crate::backend::redis::errors::Failure;
 
@@ -142,10 +143,10 @@ impl Sentinels {
     /// Asks one Sentinel, on a connection of its own.
     async fn ask(&self, node: &Endpoint) -> Result<Primary, Failure> {
         let asked = async {
-            let connection = reach(node, None).await?;
+            let connection = reach(node, None, &CancellationToken::new()).await?;
             let mut command = Cmd::new();
             command.arg("SENTINEL").arg("MASTER").arg(&self.name);
-            let answer = connection.send(&command).await;
+            let answer = connection.exchange(&command).await;
             answer.map_err(|error| self.refused(node, &error))
         };
         let answer = timeout(PATIENCE, asked).await.unwrap_or_else(|_| {
@@ -205,10 +206,12 @@ impl Sentinels {
         };
         let first = rand::rng().random_range(0..self.nodes.len().max(1));
         for node in self.nodes.iter().cycle().skip(first) {
-            if let Ok(Ok(connection)) = timeout(PATIENCE, reach(node, Some(&subscription))).await {
+            let ended = CancellationToken::new();
+            let reached = timeout(PATIENCE, reach(node, Some(&subscription), &ended));
+            if let Ok(Ok(connection)) = reached.await {
                 // A failover may have been announced while there was no subscription.
                 announced.notify_one();
-                stays(&connection).await;
+                stays(&connection, &ended).await;
             }
             let pause = PATIENCE.mul_f64(rand::rng().random_range(0.5..1.5));
             sleep(pause).await;
@@ -223,11 +226,11 @@ impl fmt::Debug for Sentinels {
 }
 
 /// Waits until a connection ends or does not answer.
-async fn stays(connection: &Connection) {
+async fn stays(connection: &Socket, ended: &CancellationToken) {
     let mut ping = Cmd::new();
     ping.arg("PING");
-    while timeout(PROBE_EVERY, connection.closed()).await.is_err() {
-        if timeout(PATIENCE, connection.send(&ping)).await.is_err() {
+    while timeout(PROBE_EVERY, ended.cancelled()).await.is_err() {
+        if timeout(PATIENCE, connection.exchange(&ping)).await.is_err() {
             return;
         }
     }

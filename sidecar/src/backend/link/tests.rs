@@ -1,0 +1,119 @@
+//! The rules that hold for the connections of all backends, in simulated time.
+
+use std::{future::pending, sync::atomic::AtomicBool};
+
+use super::*;
+
+/// A cluster of two members. A connection is its number.
+#[derive(Default)]
+struct Cluster {
+    dials: AtomicU32,
+    is_down: AtomicBool,
+}
+
+impl Dial for Cluster {
+    type Connection = u32;
+
+    fn members(&self) -> usize {
+        2
+    }
+
+    async fn dial(&self, _: usize, _: &CancellationToken) -> Result<u32, BackendError> {
+        let number = self.dials.fetch_add(1, Ordering::Relaxed);
+        sleep(Duration::from_millis(10)).await;
+        if self.is_down.load(Ordering::Relaxed) {
+            return Err(error(Category::Connection, Outcome::Unknown));
+        }
+        Ok(number)
+    }
+}
+
+fn link() -> Link<Cluster> {
+    Link::to(Cluster::default(), Arc::default())
+}
+
+fn error(category: Category, outcome: Outcome) -> BackendError {
+    BackendError::new(category, outcome, "it failed")
+}
+
+#[tokio::test(start_paused = true)]
+async fn callers_share_an_attempt_that_outlives_them() {
+    let link = link();
+    let impatient = timeout(Duration::from_millis(1), link.connection());
+    assert!(impatient.await.is_err());
+    let (one, other) = tokio::join!(link.connection(), link.connection());
+    assert_eq!((**one.unwrap(), **other.unwrap()), (0, 0));
+    link.disconnect();
+    assert!(link.current().is_none());
+    assert_eq!(**link.connection().await.unwrap(), 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_server_that_is_down_gets_few_attempts() {
+    let link = link();
+    link.dial().is_down.store(true, Ordering::Relaxed);
+    let start = Instant::now();
+    while start.elapsed() < Duration::from_mins(1) {
+        let error = link.connection().await.err().unwrap();
+        assert_eq!(error.outcome(), Outcome::NotApplied);
+        sleep(Duration::from_millis(1)).await;
+    }
+    let dials = link.dial().dials.load(Ordering::Relaxed);
+    assert!((120..400).contains(&dials), "{dials}");
+    link.dial().is_down.store(false, Ordering::Relaxed);
+    assert!(timeout(backoff::LAST * 2, link.opened()).await.is_ok());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_call_on_a_silent_connection_is_repeated_in_a_sixth_of_the_ttl() {
+    let link = link();
+    link.note(Duration::from_secs(3));
+    let start = Instant::now();
+    let asked = link.ask(|open| async move {
+        if **open == 0 {
+            open.awaits(pending::<()>()).await;
+        }
+        Ok(**open)
+    });
+    let asked = asked.await.unwrap();
+    assert_eq!((asked.answer, asked.is_repeated), (1, true));
+    let took = start.elapsed().as_millis();
+    assert!((500..550).contains(&took), "{took} ms");
+}
+
+#[tokio::test(start_paused = true)]
+async fn silence_is_found_also_if_each_call_gives_up_early() {
+    let link = link();
+    let open = link.connection().await.unwrap();
+    for _ in 0..20 {
+        let call = open.awaits(pending::<()>());
+        assert!(timeout(Duration::from_millis(100), call).await.is_err());
+    }
+    assert!(!open.is_in_use());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_connection_without_calls_is_not_silent() {
+    let link = link();
+    let open = link.connection().await.unwrap();
+    open.awaits(sleep(Duration::from_millis(900))).await;
+    sleep(Duration::from_mins(1)).await;
+    assert!(open.is_in_use());
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_outcome_is_unknown_if_that_of_either_call_is() {
+    use Outcome::{NotApplied, Unknown};
+    for (outcomes, expected) in [
+        ([NotApplied, Unknown], Unknown),
+        ([Unknown, NotApplied], Unknown),
+        ([NotApplied, NotApplied], NotApplied),
+    ] {
+        let link = link();
+        let asked = link.ask(|open| async move {
+            open.leave();
+            Err::<(), _>(error(Category::Unavailable, outcomes[**open as usize]))
+        });
+        assert_eq!(asked.await.err().unwrap().outcome(), expected);
+    }
+}
