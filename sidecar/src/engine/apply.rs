@@ -191,6 +191,8 @@ impl State {
 
     fn new_terms(&mut self, service: &Service, settings: &Rc<Settings>) {
         let old = service.settings.replace(Rc::clone(settings));
+        // A changed policy is checked at once, also by an idle sidecar.
+        service.note_use();
         if (old.ttl, old.max_ttl) != (settings.ttl, settings.max_ttl) {
             let backend = &service.backend.backend;
             backend.set_times(settings.ttl, settings.max_ttl);

@@ -1,4 +1,4 @@
-//! The keeper of one backend: runs the backend's background work, and checks the backend's health.
+//! The keeper of one backend: runs the backend's background work, checks its health, and disconnects it while it is idle.
 
 use std::{rc::Rc, sync::Arc, time::Duration};
 
@@ -15,14 +15,61 @@ const INTERVAL: Duration = Duration::from_secs(30);
 const TIMEOUT: Duration = Duration::from_secs(5);
 /// The bounds of the backoff while the backend is not healthy. The first is also the shortest time between two checks.
 const BACKOFF: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(30));
+/// After how long without a use the backend is disconnected, and how often that is looked at.
+const IDLE: (Duration, u32) = (Duration::from_mins(1), 6);
+/// The time between two checks of a disconnected backend.
+const IDLE_INTERVAL: Duration = Duration::from_mins(10);
 
 /// Runs until the service is closed.
 pub(super) async fn keep(engine: Engine, service: Rc<Service>) {
     let clock = engine.clock();
+    let kept = async {
+        loop {
+            tokio::select! {
+                () = run(clock, &service) => {}
+                () = look_after(&engine, &service) => {}
+                () = disconnect_when_idle(clock, &service) => {}
+            }
+            tokio::select! {
+                biased;
+                () = service.next_use() => {}
+                () = check_rarely(&engine, &service) => {}
+            }
+        }
+    };
     tokio::select! {
         () = service.closed.notified() => {}
-        () = run(clock, &service) => {}
-        () = look_after(&engine, &service) => {}
+        () = kept => {}
+    }
+}
+
+/// Ends when it has disconnected a backend without slots and calls. One that is not ready stays connected, so that its recovery shows.
+async fn disconnect_when_idle(clock: &Clock, service: &Service) {
+    let (idle, looks) = IDLE;
+    let mut unused = 0;
+    while unused < looks || !service.backend.backend.disconnect() {
+        clock.sleep(idle / looks).await;
+        let is_ready = service.health.borrow().is_ready() == Some(true);
+        unused = if service.take_use() || !is_ready {
+            0
+        } else {
+            unused + 1
+        };
+    }
+}
+
+/// Checks a disconnected backend. Ends when that is not ready, or must stay connected.
+async fn check_rarely(engine: &Engine, service: &Service) {
+    loop {
+        // Pods that started together do not check together.
+        let early = rand::rng().random_range(Duration::ZERO..=IDLE_INTERVAL / 10);
+        engine
+            .clock()
+            .sleep(IDLE_INTERVAL.saturating_sub(early))
+            .await;
+        if !(check(engine, service).await && service.backend.backend.disconnect()) {
+            return;
+        }
     }
 }
 
@@ -42,17 +89,7 @@ async fn look_after(engine: &Engine, service: &Service) {
     let clock = engine.clock();
     let mut failures = 0_u32;
     loop {
-        let health = look(clock, service).await;
-        let is_well = health.is_ready() == Some(true);
-        let could_be_asked = service.health.borrow().can_be_asked();
-        if update(service, health) {
-            engine.mark_stale();
-        }
-        if could_be_asked != service.health.borrow().can_be_asked() {
-            let mut state = engine.state();
-            state.renew_terms(service);
-            state.settle(clock.now());
-        }
+        let is_well = check(engine, service).await;
         failures = if is_well {
             0
         } else {
@@ -66,6 +103,23 @@ async fn look_after(engine: &Engine, service: &Service) {
             () = service.check_now.notified() => {}
         }
     }
+}
+
+/// Checks the backend, and returns whether it is ready.
+async fn check(engine: &Engine, service: &Service) -> bool {
+    let clock = engine.clock();
+    let health = look(clock, service).await;
+    let is_well = health.is_ready() == Some(true);
+    let could_be_asked = service.health.borrow().can_be_asked();
+    if update(service, health) {
+        engine.mark_stale();
+    }
+    if could_be_asked != service.health.borrow().can_be_asked() {
+        let mut state = engine.state();
+        state.renew_terms(service);
+        state.settle(clock.now());
+    }
+    is_well
 }
 
 async fn look(clock: &Clock, service: &Service) -> Health {

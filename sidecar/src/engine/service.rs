@@ -40,6 +40,9 @@ pub(super) struct Service {
     pub(super) newest: Cell<FencingToken>,
     /// Asks the keeper to check the backend now.
     pub(super) check_now: Notify,
+    /// Whether the backend was used since its keeper last looked.
+    is_used: Cell<bool>,
+    used: Notify,
     pub(super) slots: RefCell<HashMap<Key, Id>>,
     /// Slots that lost their last lease, oldest first. Some of them may be in use again, or gone.
     pub(super) spare: RefCell<VecDeque<Id>>,
@@ -81,6 +84,8 @@ impl Service {
             health: RefCell::default(),
             newest: Cell::new(FencingToken::MIN),
             check_now: Notify::new(),
+            is_used: Cell::new(false),
+            used: Notify::new(),
             slots: RefCell::default(),
             spare: RefCell::default(),
             active: Cell::new(0),
@@ -94,6 +99,25 @@ impl Service {
     pub(super) fn close(&self) {
         self.closed.notify_one();
         self.metrics.close();
+    }
+
+    /// Keeps the backend connected for another while, or has its keeper connect it.
+    pub(super) fn note_use(&self) {
+        if !self.is_used.replace(true) {
+            self.used.notify_one();
+        }
+    }
+
+    /// Whether the backend has been in use since the last call.
+    pub(super) fn take_use(&self) -> bool {
+        self.is_used.replace(!self.slots.borrow().is_empty())
+    }
+
+    /// Waits until the backend is used. Cancel safe.
+    pub(super) async fn next_use(&self) {
+        while !self.is_used.get() {
+            self.used.notified().await;
+        }
     }
 
     pub(super) fn settings(&self) -> Rc<Settings> {

@@ -91,6 +91,7 @@ impl Engine {
         operation: Operation,
         call: BackendFuture<'_, T>,
     ) -> Result<T, EngineError> {
+        service.note_use();
         let start = self.clock().now();
         let timeout = service.settings().terms.call_timeout;
         let result = tokio::select! {

@@ -156,6 +156,7 @@ impl Slots {
             is_spare: false,
         });
         service.slots.borrow_mut().insert(key, id);
+        service.note_use();
         id
     }
 
