@@ -11,7 +11,7 @@ use std::{
     pin::pin,
     sync::{
         Arc,
-        atomic::{AtomicU32, AtomicUsize, Ordering},
+        atomic::{AtomicBool, AtomicU32, AtomicUsize, Ordering},
     },
     time::Duration,
 };
@@ -41,6 +41,8 @@ mod tests;
 const REDIAL_WAIT: Duration = Duration::from_millis(250);
 /// After how many failed attempts the server counts as down, and calls fail without waiting.
 const DOWN_AFTER: u32 = 3;
+/// How many attempts follow each other quickly after a connection, although the server refuses the configuration.
+const QUICK_RETRIES: u32 = 6;
 /// How often [`Link::keep_up`] probes the connection, so that a silent one is found before a call needs it.
 const PROBE_EVERY: Duration = Duration::from_secs(5);
 
@@ -78,9 +80,9 @@ pub trait Dial: Send + Sync + 'static {
         left: &CancellationToken,
     ) -> impl Future<Output = Result<Self::Connection, BackendError>> + Send;
 
-    /// Makes a cheap call.
-    fn probe(_: &Open<Self::Connection>) -> impl Future<Output = ()> + Send {
-        std::future::ready(())
+    /// Makes a cheap call, and returns whether it succeeded.
+    fn probe(_: &Open<Self::Connection>) -> impl Future<Output = bool> + Send {
+        std::future::ready(false)
     }
 }
 
@@ -101,6 +103,9 @@ struct Shared<D: Dial> {
     dial: D,
     patience: Arc<Patience>,
     phase: watch::Sender<Phase<D::Connection>>,
+    /// The connection before this attempt, if it fell silent. It is used again if it answers while no other can be made.
+    slow: Mutex<Option<Arc<Open<D::Connection>>>>,
+    was_up: AtomicBool,
     /// The failed attempts since the last connection.
     failures: AtomicU32,
     /// The number of members that were tried, which selects the next one.
@@ -131,6 +136,8 @@ impl<D: Dial> Link<D> {
             dial,
             patience,
             phase: watch::Sender::new(Phase::Down),
+            slow: Mutex::default(),
+            was_up: AtomicBool::new(false),
             failures: AtomicU32::new(0),
             tried: AtomicUsize::new(0),
         };
@@ -193,7 +200,10 @@ impl<D: Dial> Link<D> {
         let mut pause = Duration::ZERO;
         let begins = self.shared.phase.send_if_modified(|phase| {
             match phase {
-                Phase::Up(open) if !open.is_in_use() => pause = open.pause(),
+                Phase::Up(open) if !open.is_in_use() => {
+                    pause = open.pause();
+                    *self.shared.slow.lock() = open.is_slow().then(|| Arc::clone(open));
+                }
                 Phase::Down => {}
                 _ => return false,
             }
@@ -224,6 +234,7 @@ impl<D: Dial> Link<D> {
     /// Closes the connection. The next call makes a new one.
     pub(super) fn disconnect(&self) {
         self.tasks.lock().abort_all();
+        self.shared.slow.lock().take();
         if let Phase::Up(open) = self.shared.phase.send_replace(Phase::Down) {
             open.leave();
         }
@@ -297,10 +308,12 @@ impl<D: Dial> Link<D> {
             },
             () = open.silent.cancelled() => None,
         };
-        open.leave();
         let second = Box::pin(async { call(self.connection().await?).await });
         let (sooner, later) = match failed {
-            Some(error) => (Err(error), Either::Left(second)),
+            Some(error) => {
+                open.leave();
+                (Err(error), Either::Left(second))
+            }
             None => future::select(first, second).await.factor_first(),
         };
         let error = match sooner {
@@ -322,10 +335,16 @@ impl<D: Dial> Shared<D> {
             sleep(pause).await;
         }
         let files = self.dial.files();
-        let open = match self.try_members().await {
-            Ok(open) => Arc::new(open),
-            Err(error) => return self.back_off(error, files).await,
-        };
+        match self.try_members().await {
+            Ok(open) => self.serve(open).await,
+            Err(error) => self.back_off(error, files).await,
+        }
+    }
+
+    async fn serve(&self, open: Open<D::Connection>) {
+        let open = Arc::new(open);
+        self.slow.lock().take();
+        self.was_up.store(true, Ordering::Relaxed);
         self.failures.store(0, Ordering::Relaxed);
         let watched = Arc::downgrade(&open);
         self.phase.send_replace(Phase::Up(open));
@@ -357,17 +376,26 @@ impl<D: Dial> Shared<D> {
             // Once for each outage; later failures are in the metrics.
             tracing::warn!(category = error.category().as_str(), "{error}");
         }
+        // A server that accepted the configuration before may refuse it for a moment only, such as during a failover.
+        let may_pass = self.was_up.load(Ordering::Relaxed) && failures < QUICK_RETRIES;
         let is_configured = backoff::is_configured(error.category());
-        let mut pause = backoff::after(failures, error.category());
-        if !is_configured {
+        let pause = if is_configured && !may_pass {
+            backoff::after(failures, error.category())
+        } else {
             // Holds with a short ttl must outlive a switch-over.
-            pause = pause.min(self.patience.get(Instant::now()));
-        }
+            backoff::after(failures, Category::Connection).min(self.patience.get(Instant::now()))
+        };
         let error = error.with_outcome(Outcome::NotApplied);
         self.phase
             .send_replace(Phase::Paused(Instant::now() + pause, error));
         async move {
+            let slow = self.slow.lock().clone();
+            let answers = async {
+                let slow = slow?;
+                D::probe(&slow).await.then(|| slow.again())
+            };
             tokio::select! {
+                Some(open) = answers => return self.serve(open).await,
                 () = sleep(pause) => {}
                 () = backoff::until_changed(|| self.dial.files(), files), if is_configured => {}
             }

@@ -1,6 +1,10 @@
 //! An established connection, and whether it answers.
 
-use std::{ops::Deref, sync::Weak, time::Duration};
+use std::{
+    ops::Deref,
+    sync::{Arc, Weak},
+    time::Duration,
+};
 
 use parking_lot::Mutex;
 use tokio::{
@@ -16,8 +20,10 @@ use crate::backend::{
 
 /// An established connection, which may have been left since.
 pub struct Open<C> {
-    connection: C,
+    connection: Arc<C>,
     made: Instant,
+    /// Cancelled once it has ended, or is known to be useless.
+    ended: CancellationToken,
     /// Cancelled once no new call uses it.
     pub(super) left: CancellationToken,
     /// Cancelled if it leaves calls unanswered for too long.
@@ -37,19 +43,30 @@ struct Unanswered {
 struct Awaited<'a>(&'a Mutex<Unanswered>);
 
 impl<C> Open<C> {
-    /// A connection that cancels `left` when it ends.
-    pub(crate) fn new(connection: C, left: CancellationToken) -> Self {
+    /// A connection that cancels `ended` when it ends.
+    pub(crate) fn new(connection: C, ended: CancellationToken) -> Self {
+        Self::of(Arc::new(connection), Instant::now(), ended)
+    }
+
+    fn of(connection: Arc<C>, made: Instant, ended: CancellationToken) -> Self {
         Self {
             connection,
-            made: Instant::now(),
-            left,
+            made,
+            left: ended.child_token(),
+            ended,
             silent: CancellationToken::new(),
             calls: Mutex::default(),
         }
     }
 
-    pub(crate) fn into_inner(self) -> C {
-        self.connection
+    /// The same connection for new calls, after it was merely slow.
+    pub(super) fn again(&self) -> Self {
+        Self::of(Arc::clone(&self.connection), self.made, self.ended.clone())
+    }
+
+    /// Whether it was left for its silence alone.
+    pub(super) fn is_slow(&self) -> bool {
+        self.silent.is_cancelled() && !self.ended.is_cancelled()
     }
 
     /// The time since it was made.
@@ -64,12 +81,12 @@ impl<C> Open<C> {
 
     /// Uses it for no new call. Calls under way go on.
     pub(crate) fn leave(&self) {
-        self.left.cancel();
+        self.ended.cancel();
     }
 
     /// Leaves it when the guard is dropped, unless that was disarmed.
     pub(crate) fn leave_on_drop(&self) -> DropGuard {
-        self.left.clone().drop_guard()
+        self.ended.clone().drop_guard()
     }
 
     /// Waits until it is left. Cancel safe.
@@ -126,7 +143,7 @@ impl<C> Open<C> {
             if open.silence() >= limit {
                 patience.ran_out(Instant::now());
                 open.silent.cancel();
-                return open.leave();
+                return open.left.cancel();
             }
             pause = limit.saturating_sub(open.silence()).min(patience::SHORTEST);
         }

@@ -26,6 +26,10 @@ impl Dial for Cluster {
         }
         Ok(number)
     }
+
+    async fn probe(_: &Open<u32>) -> bool {
+        true
+    }
 }
 
 fn link() -> Link<Cluster> {
@@ -90,6 +94,16 @@ async fn silence_is_found_also_if_each_call_gives_up_early() {
         assert!(timeout(Duration::from_millis(100), call).await.is_err());
     }
     assert!(!open.is_in_use());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_slow_connection_is_used_again_while_no_other_can_be_made() {
+    let link = link();
+    let open = link.connection().await.unwrap();
+    link.dial().is_down.store(true, Ordering::Relaxed);
+    open.awaits(sleep(Duration::from_secs(2))).await;
+    assert!(!open.is_in_use());
+    assert_eq!(**link.connection().await.unwrap(), 0);
 }
 
 #[tokio::test(start_paused = true)]

@@ -2,9 +2,9 @@
 //!
 //! It does so in the background, so no answer depends on it. Only this task takes such locks, so it knows which ones the session has.
 
-use std::{collections::HashMap, time::Duration};
+use std::{collections::HashMap, convert::Infallible, time::Duration};
 
-use pawl_lock::lease::Mode;
+use pawl_lock::{BackendError, lease::Mode};
 use serde_json::{Value, json};
 use tokio::time::{sleep, timeout};
 
@@ -17,6 +17,21 @@ const AGAIN: Duration = Duration::from_secs(1);
 
 /// Shows the holds, up to the session's share of the server's lock table: a full table would fail the statements of others. Never returns.
 pub(super) async fn show_holds(connection: &Connection) {
+    loop {
+        // Advisory locks are not rolled back, so any part of a statement that failed or was cancelled may have had its effect.
+        if connection
+            .query("SELECT pg_advisory_unlock_all()")
+            .await
+            .is_ok()
+        {
+            let Err(error) = follow_holds(connection).await;
+            tracing::debug!(%error, "the holds cannot be shown in pg_locks");
+        }
+        sleep(AGAIN).await;
+    }
+}
+
+async fn follow_holds(connection: &Connection) -> Result<Infallible, BackendError> {
     let (common, mut shown) = (&connection.common, HashMap::new());
     loop {
         sleep(DELAY).await;
@@ -28,15 +43,7 @@ pub(super) async fn show_holds(connection: &Connection) {
                 json!({"key": stored(key), "shared": *mode == Mode::Shared, "shown": is_shown})
             });
             let requests: Value = requests.collect();
-            let done = connection.for_all(Call::Show, &requests, &[]).await;
-            let Ok(done): Result<Vec<bool>, _> = done else {
-                // Advisory locks are not rolled back, so any part of the statement may have had its effect.
-                let unlock = "SELECT pg_advisory_unlock_all()";
-                drop(connection.client.batch_execute(unlock).await);
-                shown.clear();
-                sleep(AGAIN).await;
-                continue;
-            };
+            let done: Vec<bool> = connection.for_all(Call::Show, &requests, &[]).await?;
             for ((id, hold, is_shown), is_done) in changes.into_iter().zip(done) {
                 shown.remove(&id);
                 shown.extend((is_shown && is_done).then_some((id, hold)));

@@ -68,7 +68,7 @@ impl Call {
             Self::Fence => ("fence($1, $2, $3)", true),
             Self::Inspect => ("inspect($1, $2)", false),
             Self::Show => ("show_holds($1, $2::json)", false),
-            Self::AllowTtl => ("allow_ttl($1)", false),
+            Self::AllowTtl => ("allow_ttl($1, $2)", false),
             Self::Purge => ("purge($1)", false),
         };
         (
@@ -272,12 +272,6 @@ impl Connection {
         let holders: Result<_, _> = holders.into_iter().map(ShownHolder::read).collect();
         let holders = holders.map_err(|failure| self.common.fail(failure))?;
         Ok(Inspection { holders, waiters })
-    }
-
-    /// Records the policy's longest ttl, and returns the rest of the quiet time in milliseconds.
-    pub(super) async fn allow_ttl(&self) -> Result<u64, BackendError> {
-        let max_ttl = self.common.max_ttl_ms();
-        self.call(Call::AllowTtl, &[(&max_ttl, Type::INT8)]).await
     }
 
     /// Makes a call whose first parameters are the scope and requests for several keys.

@@ -32,6 +32,8 @@ pub(super) struct Common {
     pub(super) history: History,
     /// Whether this process has used the schema.
     pub(super) has_schema: AtomicBool,
+    /// When the tables were created that it used last, in microseconds since 1970.
+    pub(super) made_us: Mutex<Option<i64>>,
     /// The number of sessions that were opened.
     pub(super) sessions: AtomicU64,
     pub(super) held: Held,
@@ -49,6 +51,7 @@ impl Common {
             max_ttl: AtomicU32::new(0),
             history: History::default(),
             has_schema: AtomicBool::new(false),
+            made_us: Mutex::default(),
             sessions: AtomicU64::new(0),
             held: Held::default(),
             repeated: Mutex::default(),

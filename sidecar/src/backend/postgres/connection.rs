@@ -136,6 +136,30 @@ impl Session {
         self
     }
 
+    /// Records the policy's longest ttl, and returns the rest of the quiet time in milliseconds.
+    pub(super) async fn allow_ttl(&self) -> Result<u64, Failure> {
+        let (max_ttl, made) = (self.common.max_ttl_ms(), *self.common.made_us.lock());
+        let params: [Param<'_>; 2] = [(&max_ttl, Type::INT8), (&made, Type::INT8)];
+        let (quiet_ms, made) = self.answer(Call::AllowTtl, &params).await?;
+        *self.common.made_us.lock() = Some(made);
+        Ok(quiet_ms)
+    }
+
+    async fn answer<T: DeserializeOwned>(
+        &self,
+        call: Call,
+        params: &[Param<'_>],
+    ) -> Result<T, Failure> {
+        let rows = if self.is_pooled {
+            Box::pin(self.pooled(call, params)).await?
+        } else {
+            tokio::join!(biased; self.limit_waits(), self.direct(call, params)).1?
+        };
+        let text = rows.first().and_then(|row| row.try_get(0).ok());
+        let answer = text.and_then(|text| serde_json::from_str(text).ok());
+        answer.ok_or(Failure::Protocol("not the JSON of Pawl's functions"))
+    }
+
     fn lock_wait_ms(&self) -> u64 {
         u64::try_from(self.common.lock_wait().as_millis()).unwrap_or(u64::MAX)
     }
@@ -242,17 +266,7 @@ impl Connection {
         call: Call,
         params: &[Param<'_>],
     ) -> Result<T, BackendError> {
-        let answered = async {
-            let rows = if self.is_pooled {
-                Box::pin(self.pooled(call, params)).await?
-            } else {
-                tokio::join!(biased; self.limit_waits(), self.direct(call, params)).1?
-            };
-            let text = rows.first().and_then(|row| row.try_get(0).ok());
-            let answer = text.and_then(|text| serde_json::from_str(text).ok());
-            answer.ok_or(Failure::Protocol("not the JSON of Pawl's functions"))
-        };
-        self.finish(answered).await
+        self.finish(self.answer(call, params)).await
     }
 
     /// Runs a statement without parameters.
@@ -265,7 +279,7 @@ impl Connection {
     }
 
     /// Waits for an answer, and leaves the connection if that is of no more use.
-    async fn finish<T>(
+    pub(super) async fn finish<T>(
         &self,
         answer: impl Future<Output = Result<T, Failure>>,
     ) -> Result<T, BackendError> {

@@ -20,7 +20,7 @@ use super::{
     errors::Failure,
     probe, schema,
 };
-use crate::backend::link::{self, Dial, Open};
+use crate::backend::link::{self, Dial};
 
 /// How long a connection may take until it is ready: the ttl within these bounds, or the upper bound if the schema may have to be
 /// created.
@@ -55,8 +55,8 @@ impl Dial for Dialler {
         Ok(session.begin())
     }
 
-    async fn probe(connection: &Connection) {
-        drop(connection.query("SELECT").await);
+    async fn probe(connection: &Connection) -> bool {
+        connection.query("SELECT").await.is_ok()
     }
 }
 
@@ -69,15 +69,15 @@ impl Dialler {
         let session = prepared
             .await
             .map_err(|failure| self.common.fail(failure))?;
-        let connection = Open::new(session, left.clone());
-        let quiet_for_ms = connection.allow_ttl().await?;
+        let quiet_for_ms = session.allow_ttl().await;
+        let quiet_for_ms = quiet_for_ms.map_err(|failure| self.common.fail(failure))?;
         if quiet_for_ms > 0 {
             tracing::warn!(
                 server = %self.common.config.endpoint, quiet_for_ms,
                 "postgres recovered from a crash, was promoted or restored: no lock is granted until all locks have expired that it may have lost"
             );
         }
-        Ok(connection.into_inner())
+        Ok(session)
     }
 
     /// Checks the server, applies the session's settings, and creates the schema if necessary. Takes few round trips, because leases may

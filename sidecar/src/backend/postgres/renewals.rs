@@ -29,13 +29,13 @@ use super::{
 };
 use crate::backend::joint::{self, Joint};
 
-/// The maximum number of rows in a statement. Other calls on the connection wait for it.
-const MAX_JOINED: usize = 256;
+/// The maximum number of rows in a statement. Its answer fits into the server's buffer, as that of [`holds`](super::holds).
+const MAX_JOINED: usize = 100;
 /// How often a renewal asks again for a locked row, within [`Common::lock_wait`](super::common::Common::lock_wait).
 const LOCKED_PAUSES: u32 = 8;
 
-/// The pulse that beat, and those of its holds that another sidecar waits for.
-type Beat = Arc<(Pulse, HashSet<String>)>;
+/// The pulse that beat, and those of its holds that another sidecar waits for; `None` if that may be any.
+type Beat = Arc<(Pulse, Option<HashSet<String>>)>;
 
 /// The pulse for each ttl, and when it ends without a beat. Locked during a beat.
 type Pulses = Mutex<HashMap<Ttl, (Pulse, Instant)>>;
@@ -68,15 +68,22 @@ impl Renewals {
         let send = move |ttls: Vec<_>| async move { beat_all(&link, &pulses, &ttls).await };
         let beat = self.beats.ask(request.ttl, send).await;
         let (pulse, wanted) = &*beat.ok_or_else(BackendError::timeout)??;
-        let is_wanted = !wanted.is_empty() && wanted.contains(&request.hold.to_string());
-        if !is_wanted && common.held.is_extended_by(*pulse, request, common.now()) {
-            return Ok(Renewed::Extended {
-                token: None,
-                wanted: None,
-                valid_for: None,
-            });
+        let is_wanted = wanted
+            .as_ref()
+            .is_none_or(|wanted| !wanted.is_empty() && wanted.contains(&request.hold.to_string()));
+        let by_pulse = common.held.is_extended_by(*pulse, request, common.now());
+        let by_pulse = by_pulse.then_some(Renewed::Extended {
+            token: None,
+            wanted: None,
+            valid_for: None,
+        });
+        match by_pulse {
+            Some(extended) if !is_wanted => Ok(extended),
+            // The row names the waiter. If it is locked, the beat is enough.
+            _ => Box::pin(self.renew_row(request, Some(*pulse)))
+                .await
+                .or_else(|error| by_pulse.ok_or(error)),
         }
-        Box::pin(self.renew_row(request, Some(*pulse))).await
     }
 
     /// Extends the row of a hold, and moves it to a pulse. While the row is locked, the sidecar waits and asks again, because a call that

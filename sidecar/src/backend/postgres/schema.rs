@@ -136,7 +136,7 @@ mod tests {
             (VERSION, &*digest),
             (
                 1,
-                "697b5e2b1e7126ab67547707435aab3af4985ce254faa482dfeddb74b3981524"
+                "ca72bcf190d2c13aa6cf8eb716ceb8058ec4daff42904f0bb4c59ba58159f445"
             ),
             "the SQL changed. Before the first release, put the new digest here. After it, raise VERSION and the versions in the \
              SQL, and decide what becomes of existing schemas."

@@ -46,7 +46,7 @@ impl Postgres {
             self.common.held.forget_ended(now);
             let purged = self.first().ask(|connection| async move {
                 // Recorded each time, because the server drops values that are older than yesterday.
-                connection.allow_ttl().await?;
+                connection.finish(connection.allow_ttl()).await?;
                 connection
                     .call::<i64>(Call::Purge, &[(&PURGE_MOST, Type::INT8)])
                     .await

@@ -7,7 +7,7 @@ use pawl_e2e::server::{
     postgres::{PostgresOptions, PostgresServer, boot_clock},
 };
 use pawl_lock::{Backend, Deadline, backend::AcquireRequest};
-use pawl_sidecar::backend::postgres::PostgresMode;
+use pawl_sidecar::backend::postgres::{PostgresMode, SchemaName, schema_sql};
 use tokio::time::{Instant, sleep};
 
 use crate::test_all::postgres::helpers::*;
@@ -268,6 +268,19 @@ async fn dropped_tables_grant_nothing_that_may_be_held() {
         server.end_pause();
         b.take(&attempt("k")).await;
     }
+}
+
+/// Tables that another program creates anew begin the pause as soon as a sidecar connects that has used the old ones.
+#[tokio::test]
+async fn new_tables_pause_when_a_user_of_the_old_ones_connects() {
+    let server = PostgresServer::start(PostgresOptions::default());
+    let a = Sidecar::at(&server, PostgresMode::Row);
+    a.take(&attempt("k")).await;
+    server.sql("DROP SCHEMA pawl CASCADE");
+    server.sql(&schema_sql(&SchemaName::default()));
+    server.end_sessions();
+    let is_paused = "SELECT quiet_until > clock_timestamp() + interval '100 s' FROM pawl.epochs";
+    until("there is no pause", || server.sql(is_paused) == ["t"]).await;
 }
 
 /// After the pause, a policy whose longest ttl no sidecar has named during the pause still waits for that ttl.

@@ -301,11 +301,13 @@ END
 $$;
 
 -- Extends the holds of the pulse p_id. If that has expired or is stopped, or if its row is locked, the pulse p_next begins instead,
--- without holds. Answers [the pulse that beats, those of its holds that somebody waits for].
+-- without holds. Answers [the pulse that beats, those of its holds that somebody waits for]. These are null if they are
+-- too many for the server's buffer: it would send them before the commit, and might wait for a stopped sidecar with the row locked.
 CREATE OR REPLACE FUNCTION "pawl".beat(p_id bigint, p_next bigint, p_ttl_ms bigint) RETURNS text
 LANGUAGE plpgsql AS $$
 DECLARE
   v_epoch CONSTANT "pawl".epochs := "pawl".enter_epoch(p_ttl_ms);
+  v_wanted text[];
   v_until CONSTANT timestamptz := clock_timestamp() + p_ttl_ms * interval '1 millisecond';
 BEGIN
   UPDATE "pawl".pulses p SET expires_at = greatest(p.expires_at, v_until)
@@ -316,10 +318,11 @@ BEGIN
     RETURN json_build_array(p_next, '[]'::json);
   END IF;
   -- A subquery for each key with waiters, because the planner might otherwise read all keys.
-  RETURN json_build_array(p_id, array_remove(ARRAY(
+  v_wanted := array_remove(ARRAY(
     SELECT (SELECT replace(l.hold::text, '-', '') FROM "pawl".locks l WHERE l.id = w.lock_id AND l.pulse = p_id)
     FROM "pawl".waiters w GROUP BY w.lock_id
-  ), NULL));
+  ), NULL);
+  RETURN json_build_array(p_id, CASE WHEN cardinality(v_wanted) <= 200 THEN v_wanted END);
 END
 $$;
 

@@ -129,8 +129,14 @@ BEGIN
   RETURN NULL;
 END
 $$;
-DROP TRIGGER IF EXISTS deleted ON "pawl".locks;
-CREATE TRIGGER deleted AFTER DELETE ON "pawl".locks FOR EACH ROW WHEN (OLD.pulse IS NOT NULL)
-EXECUTE FUNCTION "pawl".stop_pulse();
-DROP TRIGGER IF EXISTS truncated ON "pawl".locks;
-CREATE TRIGGER truncated AFTER TRUNCATE ON "pawl".locks EXECUTE FUNCTION "pawl".stop_pulse();
+
+DO $$
+BEGIN
+  -- They are not replaced, because that would lock the table against all calls.
+  IF NOT EXISTS (SELECT FROM pg_trigger t WHERE t.tgrelid = '"pawl".locks'::regclass AND t.tgname = 'deleted') THEN
+    CREATE TRIGGER deleted AFTER DELETE ON "pawl".locks FOR EACH ROW WHEN (OLD.pulse IS NOT NULL)
+    EXECUTE FUNCTION "pawl".stop_pulse();
+    CREATE TRIGGER truncated AFTER TRUNCATE ON "pawl".locks EXECUTE FUNCTION "pawl".stop_pulse();
+  END IF;
+END
+$$;

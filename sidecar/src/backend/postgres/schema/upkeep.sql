@@ -1,16 +1,22 @@
 -- Pawl in Postgres: connections, inspection, and the removal of old rows. Version 1.
 
--- Records the longest ttl that a policy allows, and answers the rest of the quiet time in milliseconds. It is the first call of a
--- connection, so that a new epoch begins as early as possible.
-CREATE OR REPLACE FUNCTION "pawl".allow_ttl(p_max_ttl_ms bigint) RETURNS text
-LANGUAGE plpgsql SET lock_timeout = '2s' AS $$
+-- Records the longest ttl that a policy allows. It is the first call of a connection, so that a new epoch begins as early as
+-- possible. Answers [the rest of the quiet time in milliseconds, when the tables were created].
+--
+-- If the caller has used tables of another time (p_made_us), they were dropped, and the epoch of these ends as by a restore.
+CREATE OR REPLACE FUNCTION "pawl".allow_ttl(p_max_ttl_ms bigint, p_made_us bigint) RETURNS text
+LANGUAGE plpgsql AS $$
 DECLARE
-  v_epoch "pawl".epochs := "pawl".enter_epoch(0);
+  v_made_at CONSTANT timestamptz := (SELECT min(v.made_at) FROM "pawl".schema_version v);
+  v_epoch "pawl".epochs;
 BEGIN
+  UPDATE "pawl".epochs e SET mark = '0', history = 'dropped'
+  WHERE p_made_us <> "pawl".microseconds(v_made_at) AND e.number = 1;
+  v_epoch := "pawl".enter_epoch(0);
   IF v_epoch.allowed_ms < p_max_ttl_ms THEN
     v_epoch := "pawl".change_epoch(0, p_max_ttl_ms);
   END IF;
-  RETURN "pawl".milliseconds(v_epoch.quiet_until - clock_timestamp());
+  RETURN json_build_array("pawl".milliseconds(v_epoch.quiet_until - clock_timestamp()), "pawl".microseconds(v_made_at));
 END
 $$;
 

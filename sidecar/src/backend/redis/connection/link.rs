@@ -79,8 +79,8 @@ impl Dial for Dialler {
         Ok(socket)
     }
 
-    async fn probe(connection: &Connection) {
-        drop(connection.call(Cmd::new().arg("TIME")).await);
+    async fn probe(connection: &Connection) -> bool {
+        connection.call(Cmd::new().arg("TIME")).await.is_ok()
     }
 }
 
