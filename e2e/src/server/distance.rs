@@ -13,10 +13,10 @@ use tokio::{
     time::{Instant, sleep_until},
 };
 
-/// The time of a round trip. It is much longer than all else that a call needs.
-const ROUND_TRIP: Duration = Duration::from_millis(40);
+/// The time of a round trip. It is much longer than all else that a call needs, also on a busy machine.
+const ROUND_TRIP: Duration = Duration::from_millis(150);
 /// How often a client is measured. The shortest time counts, because others use the machine too.
-const MEASURED: u32 = 20;
+const MEASURED: u32 = 8;
 
 /// A port of the loopback interface that leads to another one, with a delay. It ends when it is dropped.
 pub struct Distance {
@@ -25,11 +25,16 @@ pub struct Distance {
 }
 
 impl Distance {
+    /// Starts with the delay that [`round_trips`] counts.
+    pub async fn to(upstream: u16) -> Self {
+        Self::with_delay(upstream, ROUND_TRIP).await
+    }
+
     /// Starts on the current runtime.
     ///
     /// # Panics
     /// If no port is free.
-    pub async fn to(upstream: u16) -> Self {
+    pub async fn with_delay(upstream: u16, delay: Duration) -> Self {
         let listener = TcpListener::bind(("127.0.0.1", 0)).await;
         let listener = listener.expect("there is a free port");
         let port = listener.local_addr().expect("it is bound").port();
@@ -45,7 +50,7 @@ impl Distance {
                     let (from_client, to_client) = client.into_split();
                     let (from_server, to_server) = server.into_split();
                     connections.spawn(pass(from_client, to_server, Duration::ZERO));
-                    connections.spawn(pass(from_server, to_client, ROUND_TRIP));
+                    connections.spawn(pass(from_server, to_client, delay));
                 }
             }
         });

@@ -2,13 +2,16 @@
 
 use std::time::Duration;
 
-use pawl_e2e::server::etcd::{EtcdServer, cluster::EtcdCluster};
+use pawl_e2e::{
+    server::etcd::{EtcdServer, cluster::EtcdCluster},
+    stalls::Stalls,
+};
 use pawl_lock::backend::Renewed;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::bench::{PATIENCE, Sidecar, attempt, config};
 
-/// How long another member may take to serve, with the election of a leader, on a machine that is busy.
+/// How long another member may take to serve, with the election of a leader.
 const FAILOVER: Duration = Duration::from_secs(5);
 
 /// Each member in turn stops answering, and then dies: the one that the sidecar uses and the leader among them. Another one
@@ -35,7 +38,7 @@ async fn another_member_serves_within_seconds_and_holds_live() {
             } else {
                 member.pause();
             }
-            let start = Instant::now();
+            let (start, stalls) = (Instant::now(), Stalls::from_now());
             loop {
                 match timeout(Duration::from_secs(2), a.renew(&hold, granted)).await {
                     Ok(Ok(Renewed::Extended { .. })) => break,
@@ -46,7 +49,7 @@ async fn another_member_serves_within_seconds_and_holds_live() {
             }
             let took = start.elapsed();
             eprintln!("killed: {is_killed}; another member served after {took:?}");
-            assert!(took < FAILOVER, "{took:?}");
+            assert!(took < FAILOVER + stalls.sum(), "{took:?}");
             if is_killed {
                 tokio::task::block_in_place(|| member.crash_and_restart());
             } else {

@@ -160,7 +160,7 @@ async fn a_load_of_acquires_costs_no_held_lease() {
     const CALLERS: u32 = 200;
     const PAUSE: Duration = Duration::from_secs(2);
     let primary = server(&[]);
-    let distance = Distance::to(primary.port()).await;
+    let distance = Distance::with_delay(primary.port(), Duration::from_millis(40)).await;
     let _replica = replica_of(&primary, distance.port()).await;
     let spec = json!({
         "backend": { "redis": { "url": primary.url(), "waitReplicas": 1 } },
