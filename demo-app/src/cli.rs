@@ -3,12 +3,14 @@
 use std::process::ExitCode;
 
 use clap::{Parser, Subcommand, ValueEnum};
-use tokio::runtime::{Builder, Runtime};
+use tokio::runtime::Builder;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio_util::sync::CancellationToken;
 use tracing_subscriber::EnvFilter;
 
-use crate::{bank, hold, load, process, race};
+use crate::error::{CommandError, failed};
+use crate::supervisor::child;
+use crate::{bank, hold, load, race};
 
 /// The exit code for wrong usage or configuration (`EX_USAGE` of sysexits.h).
 const USAGE: u8 = 64;
@@ -62,7 +64,7 @@ enum Command {
     Hold(hold::Options),
     /// Run a program that is killed when its parent ends
     #[command(hide = true, disable_help_flag = true)]
-    Child(process::child::Options),
+    Child(child::Options),
 }
 
 /// Runs the program.
@@ -80,81 +82,50 @@ pub fn main() -> ExitCode {
             };
         }
     };
-    let default = if matches!(cli.command, Command::Bank(_)) {
-        "info"
-    } else {
-        "warn"
+    let default = match cli.command {
+        Command::Bank(_) => "info",
+        _ => "warn",
     };
     log_to_stderr(cli.log_format, default);
-    match cli.command {
-        Command::Child(options) => process::child::become_it(&options),
-        command => match Builder::new_current_thread().enable_all().build() {
-            Ok(runtime) => run(&runtime, command),
-            Err(error) => fail(&error, ExitCode::FAILURE),
-        },
-    }
-}
-
-fn run(runtime: &Runtime, command: Command) -> ExitCode {
-    runtime.block_on(async {
-        let stop = CancellationToken::new();
-        let main = async {
-            match command {
-                Command::Bank(options) => match bank::run(&options, stop.clone()).await {
-                    Ok(()) => ExitCode::SUCCESS,
-                    Err(error) => fail(&error, error.exit_code()),
-                },
-                Command::Race(options) => match race::run(&options, stop.clone()).await {
-                    Ok(true) => ExitCode::SUCCESS,
-                    Ok(false) => ExitCode::FAILURE,
-                    Err(error) => fail(&error, error.exit_code()),
-                },
-                Command::Load(options) => match load::run(&options, stop.clone()).await {
-                    Ok(()) => ExitCode::SUCCESS,
-                    Err(error) => fail(&error, error.exit_code()),
-                },
-                Command::Hold(options) => match hold::run(&options, stop.clone()).await {
-                    Ok(()) => ExitCode::SUCCESS,
-                    Err(error) => fail(&error, error.exit_code()),
-                },
-                Command::Child(options) => process::child::become_it(&options),
-            }
-        };
-        let signals = async {
-            match stop_signal().await {
-                Ok(()) => {
-                    stop.cancel();
-                    // A second signal ends the process without waiting for pending work.
-                    let _ = stop_signal().await;
-                    return;
-                }
-                Err(error) => tracing::error!(%error, "signals cannot be received"),
-            }
-            std::future::pending::<()>().await;
-        };
-        tokio::select! {
-            code = main => code,
-            () = signals => ExitCode::FAILURE,
-        }
-    })
-}
-
-/// Returns when the process receives Ctrl-C or SIGTERM.
-async fn stop_signal() -> std::io::Result<()> {
-    let (mut int, mut term) = (
-        signal(SignalKind::interrupt())?,
-        signal(SignalKind::terminate())?,
-    );
-    tokio::select! {
-        _ = int.recv() => {}
-        _ = term.recv() => {}
-    }
-    Ok(())
-}
-
-fn fail(error: &dyn std::error::Error, code: ExitCode) -> ExitCode {
+    let runtime = Builder::new_current_thread().enable_all().build();
+    let runtime = runtime.map_err(failed("the runtime cannot be started"));
+    let Err(error) = runtime.and_then(|runtime| runtime.block_on(run(&cli.command))) else {
+        return ExitCode::SUCCESS;
+    };
     eprintln!("pawl-demo: {error}");
-    code
+    match error {
+        CommandError::Usage(_) => ExitCode::from(USAGE),
+        CommandError::Failed(_) => ExitCode::FAILURE,
+    }
+}
+
+/// Runs a command. The first Ctrl-C or SIGTERM asks it to stop, and the second one does not wait for that.
+async fn run(command: &Command) -> Result<(), CommandError> {
+    let stop = CancellationToken::new();
+    let work = async {
+        match command {
+            Command::Bank(options) => bank::run(options, &stop).await,
+            Command::Race(options) => race::run(options, &stop).await,
+            Command::Load(options) => load::run(options, &stop).await,
+            Command::Hold(options) => hold::run(options, &stop).await,
+            Command::Child(options) => child::run(options),
+        }
+    };
+    let listen = |kind| signal(kind).map_err(failed("signals cannot be received"));
+    let mut interrupt = listen(SignalKind::interrupt())?;
+    let mut terminate = listen(SignalKind::terminate())?;
+    let signals = async {
+        for _ in 0..2 {
+            tokio::select! {
+                _ = interrupt.recv() => stop.cancel(),
+                _ = terminate.recv() => stop.cancel(),
+            }
+        }
+    };
+    tokio::select! {
+        outcome = work => outcome,
+        () = signals => Err(CommandError::Failed("stopped by a second signal".to_owned())),
+    }
 }
 
 fn log_to_stderr(format: LogFormat, default: &str) {

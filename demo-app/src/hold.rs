@@ -3,15 +3,14 @@
 //! It either waits in the queue, or tries repeatedly with exponential backoff. The lock belongs to an event stream, so
 //! it is free as soon as the process ends.
 
-use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::Args;
-use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
 use crate::clock;
-use crate::locks::{self, Locks, LocksError};
+use crate::error::{CommandError, failed};
+use crate::locks::{self, Locks};
 use crate::pawl::{Event, PawlError, Stream, Terms};
 use crate::units::parse_duration;
 
@@ -51,77 +50,24 @@ pub struct Options {
     pub locks: locks::Options,
 }
 
-/// The reason why the lock was not held for the whole duration.
-#[derive(Debug, thiserror::Error)]
-pub enum HoldError {
-    /// No sidecar is available.
-    #[error(transparent)]
-    Locks(#[from] LocksError),
-    /// The lock was not acquired.
-    #[error("{name}: unable to acquire lock {key}{tries}: {cause}")]
-    NotAcquired {
-        /// The name of the process.
-        name: String,
-        /// The key.
-        key: String,
-        /// The number of attempts, as text.
-        tries: String,
-        /// The error of the last attempt.
-        cause: PawlError,
-    },
-    /// The lock was lost.
-    #[error("{name}: lost {key}: {reason}")]
-    Lost {
-        /// The name of the process.
-        name: String,
-        /// The key.
-        key: String,
-        /// The reason.
-        reason: String,
-    },
-}
-
-impl HoldError {
-    /// The exit code of the process.
-    pub fn exit_code(&self) -> ExitCode {
-        match self {
-            Self::Locks(e) => e.exit_code(),
-            Self::NotAcquired { .. } | Self::Lost { .. } => ExitCode::FAILURE,
-        }
-    }
-}
-
 /// Acquires the lock, holds it, and releases it; earlier at `stop`.
-pub async fn run(options: &Options, stop: CancellationToken) -> Result<(), HoldError> {
+pub async fn run(options: &Options, stop: &CancellationToken) -> Result<(), CommandError> {
     let name = options.name.clone();
     let name = name.unwrap_or_else(|| format!("process-{}", std::process::id()));
-    let source = options.locks.source()?;
-    let Locks { pawl, terms, child } = options.locks.open(source, &name).await?;
-    let mut tasks = JoinSet::new();
-    let done = CancellationToken::new();
-    if let Some(sidecar) = child {
-        tasks.spawn(sidecar.tend(done.clone()));
-    }
     let worker = Worker {
+        locks: options.locks.open(&name).await?,
         name,
         options,
-        pawl,
-        terms,
     };
-    let held = tokio::select! {
-        held = worker.work() => held,
-        () = stop.cancelled() => Ok(()),
-    };
-    done.cancel();
-    while tasks.join_next().await.is_some() {}
-    held
+    let held = stop.run_until_cancelled(worker.work()).await;
+    worker.locks.close().await;
+    held.unwrap_or(Ok(()))
 }
 
 struct Worker<'a> {
     name: String,
     options: &'a Options,
-    pawl: crate::pawl::Pawl,
-    terms: Terms,
+    locks: Locks,
 }
 
 impl Worker<'_> {
@@ -129,27 +75,19 @@ impl Worker<'_> {
         println!("{}: {text}", self.name);
     }
 
-    async fn work(&self) -> Result<(), HoldError> {
-        let key = &self.options.key;
-        let asked = clock::now();
-        let mut lock = match self.options.retries {
-            Some(retries) => self.retry(retries).await?,
-            None => {
-                let queued = self.ask(&self.terms).await;
-                queued.map_err(|cause| self.not_acquired(String::new(), cause))?
-            }
+    async fn work(&self) -> Result<(), CommandError> {
+        let (name, key, began) = (&self.name, &self.options.key, clock::now());
+        let (acquired, tries) = match self.options.retries {
+            Some(n) => (self.retry(n).await, format!(" with {} tries", n + 1)),
+            None => (self.ask(&self.locks.terms).await, String::new()),
         };
-        self.say(&format!(
-            "got {key} after {} ms",
-            asked.elapsed().as_millis()
-        ));
+        let refused = failed(format!("{name}: unable to acquire lock {key}{tries}"));
+        let mut lock = acquired.map_err(refused)?;
+        let waited = began.elapsed().as_millis();
+        self.say(&format!("got {key} after {waited} ms"));
         let kept = tokio::time::timeout(self.options.duration, until_lost(&mut lock)).await;
         if let Ok(reason) = kept {
-            return Err(HoldError::Lost {
-                name: self.name.clone(),
-                key: key.clone(),
-                reason,
-            });
+            return Err(reason).map_err(failed(format!("{name}: lost {key}")));
         }
         // Printed before the stream is closed, so that it precedes the next holder's line.
         self.say(&format!("releases {key}"));
@@ -158,33 +96,28 @@ impl Worker<'_> {
     }
 
     /// Tries without waiting in the queue, and retries up to `retries` times with growing pauses.
-    async fn retry(&self, retries: u32) -> Result<Stream, HoldError> {
+    async fn retry(&self, retries: u32) -> Result<Stream, PawlError> {
         let terms = Terms {
             wait: Some(Duration::ZERO),
-            ..self.terms.clone()
+            ..self.locks.terms.clone()
         };
-        let mut attempt = 1;
-        loop {
-            match self.ask(&terms).await {
+        for attempt in 1..=retries {
+            let cause = match self.ask(&terms).await {
                 Ok(lock) => return Ok(lock),
-                Err(cause) if attempt <= retries => {
-                    let pause = pause(self.options.backoff, attempt);
-                    let ms = pause.as_millis();
-                    self.say(&format!("try {attempt}: {cause}; again in {ms} ms"));
-                    tokio::time::sleep(pause).await;
-                    attempt += 1;
-                }
-                Err(cause) => {
-                    self.say(&format!("try {attempt}: {cause}; gives up"));
-                    return Err(self.not_acquired(format!(" with {attempt} tries"), cause));
-                }
-            }
+                Err(cause) => cause,
+            };
+            let pause = pause(self.options.backoff, attempt);
+            let ms = pause.as_millis();
+            self.say(&format!("try {attempt}: {cause}; again in {ms} ms"));
+            tokio::time::sleep(pause).await;
         }
+        let last = self.ask(&terms).await;
+        last.inspect_err(|cause| self.say(&format!("try {}: {cause}; gives up", retries + 1)))
     }
 
     /// Sends one acquire, and prints the places in the queue until the lock is granted.
     async fn ask(&self, terms: &Terms) -> Result<Stream, PawlError> {
-        let mut lock = self.pawl.stream(&self.options.key, terms).await?;
+        let mut lock = self.locks.pawl.stream(&self.options.key, terms).await?;
         while let Some(Event { name, data }) = lock.next().await {
             match name.as_str() {
                 "granted" => return Ok(lock),
@@ -197,15 +130,6 @@ impl Worker<'_> {
             }
         }
         Err(PawlError::Strange("the stream ended before the grant"))
-    }
-
-    fn not_acquired(&self, tries: String, cause: PawlError) -> HoldError {
-        HoldError::NotAcquired {
-            name: self.name.clone(),
-            key: self.options.key.clone(),
-            tries,
-            cause,
-        }
     }
 }
 

@@ -8,8 +8,7 @@
 //! # Invariants
 //! - Money is whole units in an `i64`, and every sum is checked for overflow.
 //! - Every write that the bank acknowledges is recorded in the store's ledger, in the same transaction.
-//! - Every act of the race can fail: if a lock mode loses money, and if the unlocked mode does not, because then the
-//!   act proves nothing.
+//! - The race can fail: if a lock mode loses money, and if the unlocked mode does not, because then it proves nothing.
 //!
 //! # Must not depend on
 //! Any other crate of Pawl. The demo uses Pawl only through the sidecar's HTTP API, as any application would. [`pawl`]
@@ -18,14 +17,15 @@
 pub mod bank;
 pub mod cli;
 pub mod clock;
+pub mod error;
 pub mod hold;
 pub mod load;
 pub mod locks;
 mod patience;
 pub mod pawl;
-pub mod process;
 pub mod race;
 pub mod sidecar;
 pub mod store;
+pub mod supervisor;
 pub mod units;
 pub mod wire;

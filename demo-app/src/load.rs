@@ -5,18 +5,17 @@
 //! meanwhile, instead of pausing the measurement (coordinated omission).
 
 use std::collections::BTreeMap;
-use std::process::ExitCode;
-use std::sync::Arc;
 use std::time::Duration;
 
 use clap::Args;
+use futures::StreamExt;
 use hdrhistogram::Histogram;
 use serde_json::{Value, json};
-use tokio::sync::Semaphore;
-use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
-use crate::clock::{self, Instant};
+use crate::bank::limits::MAX_AMOUNT;
+use crate::clock;
+use crate::error::{CommandError, failed, usage};
 use crate::patience::patiently;
 use crate::units::{millis, parse_duration};
 use crate::wire::{Client, WireError};
@@ -75,179 +74,97 @@ pub struct Options {
     pub json: bool,
 }
 
-/// The reason why the measurement failed.
-#[derive(Debug, thiserror::Error)]
-pub enum LoadError {
-    /// The address is invalid.
-    #[error(transparent)]
-    Address(WireError),
-    /// An option is out of range.
-    #[error("{0}")]
-    Options(String),
-    /// The bank does not answer.
-    #[error("the bank cannot be reached: {0}")]
-    Unreachable(WireError),
-    /// The bank refused to open the account.
-    #[error("the bank refused to open the account: {0}")]
-    Refused(String),
-    /// All operations failed.
-    #[error("not one operation was done")]
-    NothingDone,
-}
-
-impl LoadError {
-    /// The exit code of the process.
-    pub fn exit_code(&self) -> ExitCode {
-        match self {
-            Self::Address(_) | Self::Options(_) => ExitCode::from(64),
-            _ => ExitCode::FAILURE,
-        }
-    }
-}
-
 /// The results of the measurement.
 #[derive(Debug)]
 struct Tally {
     latency: Histogram<u64>,
-    done: u64,
-    errors: BTreeMap<String, u64>,
+    done: u32,
+    errors: BTreeMap<String, u32>,
 }
 
 /// Drives the bank until the duration has passed or `stop`, and prints the report on stdout.
-pub async fn run(options: &Options, stop: CancellationToken) -> Result<(), LoadError> {
-    let clients: Result<Vec<_>, _> = options
-        .url
-        .iter()
-        .map(|url| Client::new(url).map(Arc::new))
-        .collect();
-    let clients = clients.map_err(LoadError::Address)?;
+pub async fn run(options: &Options, stop: &CancellationToken) -> Result<(), CommandError> {
+    let nothing_done = || CommandError::Failed("not one operation was done".to_owned());
+    let clients: Result<Vec<_>, _> = options.url.iter().map(|url| Client::new(url)).collect();
+    let clients = clients.map_err(usage("--url"))?;
     let planned = operations(options)?;
-    let is_away = |error: &LoadError| matches!(error, LoadError::Unreachable(_));
-    let users = tokio::select! {
-        opened = patiently(options.patience, is_away, async || {
-            open_accounts(options, &clients, planned).await
-        }) => opened?,
-        () = stop.cancelled() => return Err(LoadError::NothingDone),
-    };
-    eprintln!(
-        "{planned} operations at {} a second for {:?} …",
-        options.rate, options.duration
-    );
+    let opened = stop.run_until_cancelled(open_accounts(options, &clients[0], planned));
+    let users = opened.await.ok_or_else(nothing_done)??;
+    let (rate, duration) = (options.rate, options.duration);
+    eprintln!("{planned} operations at {rate} a second for {duration:?} …");
 
     let began = clock::now();
-    let permits = Arc::new(Semaphore::new(options.in_flight as usize));
-    let mut running = JoinSet::new();
+    let schedule = (0..planned).map(|index| began + Duration::from_secs(index.into()) / rate);
+    let targets = clients.iter().cycle().zip(users.iter().cycle());
+    let results = futures::stream::iter(schedule.zip(targets))
+        .then(async |(due, target)| {
+            // Even a sleep of zero waits for the timer's next millisecond, which would limit the rate.
+            if due > clock::now() {
+                tokio::time::sleep(due.left()).await;
+            }
+            (due, target)
+        })
+        .take_until(stop.cancelled())
+        .map(async |(due, (client, user))| {
+            let result = operation(options, client, user).await;
+            (due.elapsed(), result)
+        })
+        .buffer_unordered(options.in_flight as usize);
+    let mut results = std::pin::pin!(results);
     let mut tally = Tally {
         latency: histogram(),
         done: 0,
         errors: BTreeMap::new(),
     };
-    let mut issued = 0;
-    while issued < planned {
-        let due = began + Duration::from_nanos(issued * 1_000_000_000 / u64::from(options.rate));
-        let permit = tokio::select! {
-            () = stop.cancelled() => break,
-            permit = due_and_room(due, &permits) => permit,
-        };
-        let turn = usize::try_from(issued).unwrap_or(usize::MAX);
-        let (client, user) = (
-            clients[turn % clients.len()].clone(),
-            users[turn % users.len()].clone(),
-        );
-        let (amount, reconnect) = (options.amount, options.reconnect);
-        running.spawn(async move {
-            let result = operation(&client, &user, amount, reconnect).await;
-            drop(permit);
-            (due.elapsed(), result)
-        });
-        issued += 1;
-        while let Some(Ok(ended)) = running.try_join_next() {
-            tally.count(ended);
-        }
+    while let Some(result) = results.next().await {
+        tally.count(result);
     }
-    while let Some(ended) = running.join_next().await {
-        if let Ok(ended) = ended {
-            tally.count(ended);
-        }
-    }
-    print(options, &tally, issued, began.elapsed());
-    if tally.done == 0 {
-        Err(LoadError::NothingDone)
-    } else {
-        Ok(())
-    }
+    print(options, &tally, began.elapsed());
+    (tally.done > 0).then_some(()).ok_or_else(nothing_done)
 }
 
-/// Waits until an operation is due and allowed to start.
-async fn due_and_room(
-    due: Instant,
-    permits: &Arc<Semaphore>,
-) -> Option<tokio::sync::OwnedSemaphorePermit> {
-    tokio::time::sleep(due.left()).await;
-    permits.clone().acquire_owned().await.ok()
-}
-
-fn operations(options: &Options) -> Result<u64, LoadError> {
-    let nanos = options
-        .duration
-        .as_nanos()
-        .saturating_mul(u128::from(options.rate));
-    let planned = u64::try_from(nanos / 1_000_000_000).unwrap_or(u64::MAX);
-    if planned == 0 || planned > 100_000_000 {
-        let text = format!("--rate and --for: {planned} operations; choose 1 to 100000000");
-        return Err(LoadError::Options(text));
+fn operations(options: &Options) -> Result<u32, CommandError> {
+    let planned = options.duration.saturating_mul(options.rate).as_secs();
+    match u32::try_from(planned) {
+        Ok(planned @ 1..=100_000_000) => Ok(planned),
+        _ => Err(CommandError::Usage(format!(
+            "--rate and --for: {planned} operations; choose 1 to 100000000"
+        ))),
     }
-    Ok(planned)
 }
 
 async fn open_accounts(
     options: &Options,
-    clients: &[Arc<Client>],
-    planned: u64,
-) -> Result<Vec<String>, LoadError> {
+    client: &Client,
+    planned: u32,
+) -> Result<Vec<String>, CommandError> {
     let users: Vec<String> = match options.accounts {
         1 => vec![options.user.clone()],
         n => (1..=n).map(|i| format!("{}-{i}", options.user)).collect(),
     };
-    let balance = i64::try_from(planned)
-        .unwrap_or(i64::MAX)
-        .saturating_mul(options.amount)
-        .min(1_000_000_000_000);
+    let balance = (i64::from(planned) * options.amount).min(MAX_AMOUNT);
     for user in &users {
         let body = json!({"userId": user, "balance": balance});
-        let answer = clients[0]
-            .post("/api/balance/init", &body, &[], ANSWER)
-            .await
-            .map_err(LoadError::Unreachable)?;
+        let open = async || client.post("/api/balance/init", &body, &[], ANSWER).await;
+        let answer = patiently(options.patience, |_| true, open).await;
+        let answer = answer.map_err(failed("the bank cannot be reached"))?;
         if !answer.status().is_success() {
             let problem: Value = serde_json::from_slice(answer.body()).unwrap_or_default();
-            let detail = problem["detail"]
-                .as_str()
-                .unwrap_or("no reason given")
-                .to_owned();
-            return Err(LoadError::Refused(format!(
-                "{detail} ({})",
-                answer.status().as_u16()
-            )));
+            let detail = problem["detail"].as_str().unwrap_or("no reason given");
+            let status = answer.status().as_u16();
+            let text = format!("the bank refused to open the account: {detail} ({status})");
+            return Err(CommandError::Failed(text));
         }
     }
     Ok(users)
 }
 
 /// One deduction. The error is the problem's code, or that there was no answer.
-async fn operation(
-    client: &Client,
-    user: &str,
-    amount: i64,
-    reconnect: bool,
-) -> Result<(), String> {
-    let body = json!({"userId": user, "amount": amount});
-    let headers: &[_] = if reconnect {
-        &[("connection", "close")]
-    } else {
-        &[]
-    };
-    match client.post("/api/deduct", &body, headers, ANSWER).await {
+async fn operation(options: &Options, client: &Client, user: &str) -> Result<(), String> {
+    let body = json!({"userId": user, "amount": options.amount});
+    let close = options.reconnect.then_some(("connection", "close"));
+    let answer = client.post("/api/deduct", &body, close.as_slice(), ANSWER);
+    match answer.await {
         Ok(answer) if answer.status().is_success() => Ok(()),
         Ok(answer) => {
             let problem: Value = serde_json::from_slice(answer.body()).unwrap_or_default();
@@ -278,34 +195,25 @@ impl Tally {
     }
 }
 
-#[expect(
-    clippy::cast_precision_loss,
-    reason = "a rate for people, of fewer than 2^52 operations"
-)]
-fn print(options: &Options, tally: &Tally, issued: u64, took: Duration) {
-    let rate = ((tally.done as f64 / took.as_secs_f64()) * 10.0).round() / 10.0;
+fn print(options: &Options, tally: &Tally, took: Duration) {
+    let (done, seconds) = (tally.done, took.as_secs_f64());
+    let issued = done + tally.errors.values().sum::<u32>();
+    let rate = (f64::from(done) / seconds * 10.0).round() / 10.0;
     let at = |q: f64| millis(Duration::from_micros(tally.latency.value_at_quantile(q)));
-    let max = millis(Duration::from_micros(tally.latency.max()));
+    let [p50, p90, p99, max] = [0.5, 0.9, 0.99, 1.0].map(at);
     if options.json {
         let report = json!({
-            "operations": issued, "done": tally.done, "seconds": millis(took) / 1000.0,
+            "operations": issued, "done": done, "seconds": millis(took) / 1000.0,
             "targetRate": options.rate, "achievedRate": rate, "errors": tally.errors,
-            "p50Ms": at(0.5), "p90Ms": at(0.9), "p99Ms": at(0.99), "maxMs": max,
+            "p50Ms": p50, "p90Ms": p90, "p99Ms": p99, "maxMs": max,
         });
         println!("{report}");
         return;
     }
-    println!(
-        "operations  {issued} issued, {} done in {:.1} s",
-        tally.done,
-        took.as_secs_f64()
-    );
+    println!("operations  {issued} issued, {done} done in {seconds:.1} s");
     println!("rate        {rate} a second of {} asked for", options.rate);
     println!(
-        "latency     p50 {} ms, p90 {} ms, p99 {} ms, max {max} ms (from when it was due)",
-        at(0.5),
-        at(0.9),
-        at(0.99)
+        "latency     p50 {p50} ms, p90 {p90} ms, p99 {p99} ms, max {max} ms (from when it was due)"
     );
     if tally.errors.is_empty() {
         println!("errors      none");

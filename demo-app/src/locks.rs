@@ -1,20 +1,13 @@
 //! The source of locks for the commands of this program: a running sidecar, or one that the command starts.
 
-#![expect(
-    clippy::doc_markdown,
-    reason = "the comments are help texts, not Markdown"
-)]
-
 use std::path::PathBuf;
-use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::{Args, ValueEnum};
 
+use crate::error::{CommandError, usage};
 use crate::pawl::{Pawl, Terms};
-use crate::sidecar::backend::{Backend, BackendError};
-use crate::sidecar::policy::Policy;
-use crate::sidecar::{self, ChildSidecar};
+use crate::sidecar::{Policy, Sidecars, backend::Backend};
 use crate::units::{parse_duration, parse_switch};
 
 /// The default address of a sidecar.
@@ -84,46 +77,6 @@ pub struct Options {
     pub lock_renew: Option<Renew>,
 }
 
-/// The reason why no locks are available.
-#[derive(Debug, thiserror::Error)]
-pub enum LocksError {
-    /// An option is wrong.
-    #[error("{0}")]
-    Options(String),
-    /// `REDIS_URL` is invalid.
-    #[error("REDIS_URL: {0}")]
-    Backend(#[from] BackendError),
-    /// The sidecar did not start.
-    #[error(transparent)]
-    Start(#[from] sidecar::StartError),
-}
-
-impl LocksError {
-    /// The exit code of the process: 64 for wrong options, 1 for other errors.
-    pub fn exit_code(&self) -> ExitCode {
-        match self {
-            Self::Options(_) | Self::Backend(_) | Self::Start(sidecar::StartError::NoProgram) => {
-                ExitCode::from(64)
-            }
-            Self::Start(_) => ExitCode::FAILURE,
-        }
-    }
-}
-
-/// The source of locks.
-#[derive(Debug)]
-pub enum Source {
-    /// A running sidecar.
-    Running(Pawl),
-    /// A sidecar to start.
-    Child {
-        /// The backend of its locks.
-        backend: Backend,
-        /// Its program.
-        program: PathBuf,
-    },
-}
-
 /// A connected sidecar.
 #[derive(Debug)]
 pub struct Locks {
@@ -131,8 +84,17 @@ pub struct Locks {
     pub pawl: Pawl,
     /// The terms of each lock.
     pub terms: Terms,
-    /// Its process, if this program started it. The caller must call [`ChildSidecar::tend`].
-    pub child: Option<ChildSidecar>,
+    /// Its process, if this program started it.
+    child: Option<Sidecars>,
+}
+
+impl Locks {
+    /// Shuts the sidecar down, if this program started it.
+    pub async fn close(&self) {
+        if let Some(child) = &self.child {
+            child.supervisor.stop().await;
+        }
+    }
 }
 
 impl Options {
@@ -146,33 +108,22 @@ impl Options {
         self.use_redis_lock || self.named().is_some()
     }
 
-    /// Checks all options before anything is started or bound.
-    pub fn source(&self) -> Result<Source, LocksError> {
-        let is_name = |b: u8| b.is_ascii_alphanumeric() || b"-.".contains(&b);
+    /// Starts the sidecar if necessary. `owner` is the name that other clients see.
+    pub async fn open(&self, owner: &str) -> Result<Locks, CommandError> {
         let name = &self.policy;
+        let is_name = |b: u8| b.is_ascii_alphanumeric() || b"-.".contains(&b);
         if name.is_empty() || !name.bytes().all(is_name) {
             let text = format!("--policy: `{name}` is not the name of a policy");
-            return Err(LocksError::Options(text));
+            return Err(CommandError::Usage(text));
         }
-        if self.use_redis_lock && self.named().is_none() {
-            let backend = Backend::of_redis(&self.redis_url)?;
-            let program = sidecar::program(self.sidecar_bin.as_deref());
-            let program = program.ok_or(sidecar::StartError::NoProgram)?;
-            return Ok(Source::Child { backend, program });
-        }
-        self.client(self.named().unwrap_or(SIDECAR))
-            .map(Source::Running)
-    }
-
-    /// Starts the sidecar if necessary. `owner` is the name that other clients see.
-    pub async fn open(&self, source: Source, owner: &str) -> Result<Locks, LocksError> {
-        let (pawl, child) = match source {
-            Source::Running(pawl) => (pawl, None),
-            Source::Child { backend, program } => {
-                let child = self.start(&backend, program, owner).await?;
-                (self.client(&child.url())?, Some(child))
-            }
+        let child = match self.named() {
+            None if self.use_redis_lock => Some(self.start(owner).await?),
+            _ => None,
         };
+        let url = child.as_ref().map(|child| child.urls[0].as_str());
+        let pawl = Pawl::new(url.or(self.named()).unwrap_or(SIDECAR), name);
+        let pawl = pawl.map_err(usage("--sidecar"))?;
+        let pawl = pawl.with_token_file(self.token_file.clone());
         let terms = Terms {
             ttl: self.lock_ttl,
             wait: Some(self.lock_wait),
@@ -182,37 +133,27 @@ impl Options {
         Ok(Locks { pawl, terms, child })
     }
 
-    fn client(&self, url: &str) -> Result<Pawl, LocksError> {
-        let pawl = Pawl::new(url, &self.policy);
-        let pawl = pawl.map_err(|e| LocksError::Options(format!("--sidecar: {e}")))?;
-        Ok(pawl.with_token_file(self.token_file.clone()))
-    }
-
-    async fn start(
-        &self,
-        backend: &Backend,
-        program: PathBuf,
-        owner: &str,
-    ) -> Result<ChildSidecar, LocksError> {
+    async fn start(&self, owner: &str) -> Result<Sidecars, CommandError> {
+        let backend = Backend::of_redis(&self.redis_url);
         let is_redlock = backend.kind == "redlock";
         let ttl = if is_redlock { REDLOCK_TTL } else { TTL };
         let policy = Policy {
-            name: if self.policy == "-" {
-                OWN_POLICY
-            } else {
-                &self.policy
+            name: match self.policy.as_str() {
+                "-" => OWN_POLICY,
+                name => name,
             },
             namespace: "default",
-            order: if backend.has_fifo() { "Fifo" } else { "Any" },
+            backend: &backend,
             ttl,
             max_ttl: self.lock_ttl.unwrap_or(ttl).max(ttl),
             max_wait: self.lock_wait.max(Duration::from_mins(1)),
         };
-        let child = ChildSidecar::start(program, owner, backend, &policy).await?;
+        let program = self.sidecar_bin.as_deref();
+        let child = Sidecars::start(program, &policy, &[owner.to_owned()], None).await?;
+        let url = &child.urls[0];
         tracing::info!(
-            url = child.url(),
-            backend = backend.kind,
-            redis = %backend.servers().join(","),
+            url,
+            ?backend,
             "started a pawl-sidecar; it ends with this process"
         );
         Ok(child)

@@ -1,103 +1,112 @@
-//! The race: starts banks and sidecars as processes, runs six acts, and checks the results.
+//! The race: concurrent deductions from one account, by replicas of the bank, in every lock mode.
 //!
-//! [`stage`] provides what all acts share, each file in [`acts`] is an act, [`report`] has the results, and [`table`]
-//! and [`chart`] show them. Every act adds its faults to `failures`; the run passes if there are none.
+//! [`stage`] starts the sidecars and [`banks`] the replicas. A [`round`] sends the deductions and judges the result.
+//! [`report`] and [`chart`] show all rounds.
 
-use std::path::Path;
+use std::net::SocketAddr;
+use std::time::Duration;
 
 use tokio_util::sync::CancellationToken;
 
-pub mod acts;
-pub mod banks;
-pub mod chart;
-mod error;
+mod banks;
+mod chart;
 mod options;
-pub mod progress;
-pub mod report;
+mod report;
+mod round;
 mod serve;
-pub mod stage;
-pub mod table;
+mod stage;
 
-pub use error::RaceError;
-pub use options::{Act, Options};
+pub use options::Options;
 
-use crate::clock;
+use crate::bank::mode::LockMode;
+use crate::error::{CommandError, failed};
 use crate::sidecar::backend::Backend;
-use progress::Progress;
+use banks::Banks;
 use report::Report;
+use round::Round;
 use stage::Stage;
 
-/// Runs the acts, writes the results and returns whether the run passed. All children have ended when it returns, even
-/// after `stop`.
-pub async fn run(options: &Options, stop: CancellationToken) -> Result<bool, RaceError> {
+/// Concurrent deductions per replica in the large round.
+const PER_REPLICA: usize = 4;
+/// How often the unlocked mode may try to lose money. Each time the pause between read and write doubles.
+const TRIES: u32 = 4;
+
+/// Runs the race and shows its results. It fails if a lock mode loses money, or if the unlocked mode does not.
+pub async fn run(options: &Options, stop: &CancellationToken) -> Result<(), CommandError> {
     let backend = Backend::parse(&options.backend)?;
-    let progress = Progress::start();
-    let mut report = Report {
-        backend: backend.kind.to_owned(),
-        started_at_ms: clock::wall_ms(),
-        ..Report::default()
-    };
-    let stage = tokio::select! {
-        () = stop.cancelled() => return Err(RaceError::Stopped),
-        stage = Stage::set(options, backend, progress) => stage?,
-    };
-    let played = async {
-        let page = match options.serve {
-            Some(address) => Some(serve::open(&stage, address).await?),
-            None => None,
-        };
-        tokio::select! {
-            () = stop.cancelled() => return Err(RaceError::Stopped),
-            acts = play_all(&stage, options, &mut report) => acts?,
+    let page = options.serve.map(serve::check).transpose()?;
+    let stage = unless_stopped(stop, Stage::start(options, &backend)).await?;
+    let outcome = show(&stage, page, stop).await;
+    stage.sidecars.supervisor.stop().await;
+    outcome
+}
+
+async fn show(
+    stage: &Stage<'_>,
+    page: Option<SocketAddr>,
+    stop: &CancellationToken,
+) -> Result<(), CommandError> {
+    let report = Report::new(stage, unless_stopped(stop, all_modes(stage)).await?);
+    println!("\n{}\n", report.table());
+    let json = format!("{:#}\n", report.json());
+    for (name, text) in [("race.json", json), ("race.svg", chart::draw(&report))] {
+        let path = stage.options.out.join(name);
+        std::fs::write(&path, text).map_err(failed(path.display()))?;
+        println!("{}", path.display());
+    }
+    if let Some(address) = page {
+        serve::run(stage, address, stop).await?;
+    }
+    if report.failures.is_empty() {
+        return Ok(());
+    }
+    let text = format!("the race failed; the logs are in {}", stage.logs.display());
+    Err(CommandError::Failed(text))
+}
+
+async fn unless_stopped<T>(
+    stop: &CancellationToken,
+    work: impl Future<Output = Result<T, CommandError>>,
+) -> Result<T, CommandError> {
+    let stopped = || Err(CommandError::Failed("stopped before the end".to_owned()));
+    stop.run_until_cancelled(work).await.unwrap_or_else(stopped)
+}
+
+async fn all_modes(stage: &Stage<'_>) -> Result<Vec<Round>, CommandError> {
+    stage.wait_for_the_backend().await?;
+    let mut all = Vec::new();
+    for mode in LockMode::ALL {
+        let mut think = stage.options.think;
+        let mut rounds = two_rounds(stage, mode, think).await?;
+        for _ in 1..TRIES {
+            if mode != LockMode::None || rounds.iter().all(|round| round.lost_updates > 0) {
+                break;
+            }
+            think = think.max(Duration::from_millis(5)) * 2;
+            stage.say(&format!("no update was lost; again with --think {think:?}"));
+            rounds = two_rounds(stage, mode, think).await?;
         }
-        println!("{}", table::of(&report));
-        println!("{}", options.out.join("race.json").display());
-        println!("{}", options.out.join("race.svg").display());
-        if let Some(page) = page {
-            page.keep_up(&stage, &stop).await?;
-        }
-        Ok(report.passed)
-    };
-    let out = tokio::select! {
-        error = stage.tend() => Err(error),
-        out = played => out,
-    };
-    stage.strike().await;
-    out
+        all.extend(rounds);
+    }
+    Ok(all)
 }
 
-async fn play_all(stage: &Stage, options: &Options, report: &mut Report) -> Result<(), RaceError> {
-    let has_redis = acts::nodes::can_be_played();
-    if options.act.is_empty() && !has_redis {
-        let text =
-            "the act nodes is left out: it needs redis-server (apt-get install redis-server)";
-        stage.progress.say(text);
+/// A round with two deductions, and a round with many.
+async fn two_rounds(
+    stage: &Stage<'_>,
+    mode: LockMode,
+    think: Duration,
+) -> Result<Vec<Round>, CommandError> {
+    let many = usize::from(stage.options.replicas);
+    let banks = Banks::start(stage, mode, think, &vec![None; many]).await?;
+    let mut rounds = Vec::new();
+    for (replicas, operations) in [(2, 2), (many, many * PER_REPLICA)] {
+        // The accounts of all runs and rounds differ, because they may share a store.
+        let user = format!("{}-{}-{replicas}-{think:?}", stage.name, mode.name());
+        let round = Round::play(&banks.replicas[..replicas], mode, operations, &user).await?;
+        stage.say(&round.to_string());
+        rounds.push(round);
     }
-    for act in options.acts(has_redis) {
-        play(stage, act, report).await?;
-    }
-    report.passed = report.failures.is_empty();
-    report.seconds = stage.progress.seconds();
-    write(&options.out, report)
-}
-
-async fn play(stage: &Stage, act: Act, report: &mut Report) -> Result<(), RaceError> {
-    match act {
-        Act::Race => acts::race::play(stage, report).await,
-        Act::Crash => acts::crash::play(stage, report).await,
-        Act::Stall => acts::stall::play(stage, report).await,
-        Act::Queue => acts::queue::play(stage, report).await,
-        Act::Nodes => acts::nodes::play(stage, report).await,
-        Act::Overhead => acts::overhead::play(stage, report).await,
-    }
-}
-
-fn write(out: &Path, report: &Report) -> Result<(), RaceError> {
-    let save = |name: &str, text: String| {
-        let path = out.join(name);
-        std::fs::write(&path, text).map_err(RaceError::system(path.display().to_string()))
-    };
-    let text = serde_json::to_string_pretty(report).map_err(|e| RaceError::Chart(e.to_string()))?;
-    save("race.json", text + "\n")?;
-    save("race.svg", chart::draw(report)?)
+    banks.supervisor.stop().await;
+    Ok(rounds)
 }

@@ -1,181 +1,200 @@
-//! A `pawl-sidecar` that this program starts as its child.
+//! The sidecars that this program starts: those of the race, and that of a command with `USE_REDIS_LOCK=true`.
 //!
-//! The race starts several, and a bank with `USE_REDIS_LOCK=true` starts its own. The kernel kills them with this
-//! process, see [`crate::process`]; a key that they held is free once its ttl has passed.
+//! They read a policy file, as a user would write it. Only the sidecar judges that file, by `pawl-sidecar --check`.
 
-use std::ffi::OsString;
-use std::io;
+use std::fs::{self, File};
+use std::io::{self, Write};
+use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use tokio_util::sync::CancellationToken;
+use serde_json::json;
+use tokio::process::Command;
 
-use crate::process::{self, Process, ports::Ports};
-use crate::wire::Client;
+use crate::error::{CommandError, failed};
+use crate::supervisor::{Program, Supervisor, ports::free_address};
+use crate::units::format_duration;
 
 pub mod backend;
 pub mod folder;
-pub mod policy;
 
 use backend::Backend;
 use folder::Folder;
-use policy::Policy;
 
-/// The program's name.
 const PROGRAM: &str = "pawl-sidecar";
-/// How long a sidecar may take to shut down.
-const END_LIMIT: Duration = Duration::from_secs(5);
-/// How often its process is checked.
-const LOOK: Duration = Duration::from_millis(200);
-/// The pause before a restart, which avoids a busy loop if the sidecar always ends at once.
-const RESTART: Duration = Duration::from_secs(2);
 
-/// The reason why no sidecar was started.
-#[derive(Debug, thiserror::Error)]
-pub enum StartError {
-    /// The program is missing.
-    #[error(
-        "there is no pawl-sidecar beside this program or on the PATH; build it with `cargo build --release -p pawl-sidecar`, or name it with --sidecar-bin"
-    )]
-    NoProgram,
-    /// A file could not be written, or the process not started.
-    #[error("the sidecar cannot be started: {0}")]
-    System(#[from] io::Error),
-    /// The sidecar did not become ready.
-    #[error("the sidecar did not start: {why}\n--- its last lines ---\n{words}")]
-    NotReady {
-        /// The reason.
-        why: String,
-        /// The end of its log.
-        words: String,
-    },
-}
-
-/// The sidecar's program: the given one, else the one beside this program, else the one on the PATH.
-pub fn program(told: Option<&Path>) -> Option<PathBuf> {
-    let path = match told {
-        Some(path) => path.to_owned(),
-        None => {
-            let beside = std::env::current_exe().ok()?.with_file_name(PROGRAM);
-            let is_beside = beside.is_file().then_some(beside);
-            is_beside.or_else(|| process::on_path(PROGRAM))?
-        }
-    };
-    // Absolute, because a bare name would be looked up on the PATH.
-    path.canonicalize().ok().filter(|path| path.is_file())
-}
-
-/// The settings to start and restart a sidecar.
-#[derive(Debug, Clone)]
-pub struct Launch {
-    /// The program.
-    pub program: PathBuf,
-    /// The folder with its policies and secrets.
-    pub folder: PathBuf,
-    /// The port of its API.
-    pub listen: u16,
-    /// The port of its admin server.
-    pub admin: u16,
-    /// The owner name of its leases.
-    pub identity: String,
-    /// The file for its output.
-    pub log: PathBuf,
-}
-
-impl Launch {
-    /// `http://HOST:PORT` of its API.
-    pub fn url(&self) -> String {
-        format!("http://127.0.0.1:{}", self.listen)
-    }
-
-    /// Starts the sidecar.
-    pub fn start(&self) -> io::Result<Process> {
-        let mut arguments: Vec<OsString> = Vec::new();
-        for (name, value) in [
-            ("--policies", policy::policies(&self.folder).into()),
-            ("--secrets", policy::secrets(&self.folder).into()),
-            ("--listen", format!("127.0.0.1:{}", self.listen).into()),
-            ("--admin", format!("127.0.0.1:{}", self.admin).into()),
-            ("--identity", OsString::from(&self.identity)),
-        ] {
-            arguments.extend([name.into(), value]);
-        }
-        Process::start(&self.program, &arguments, &self.log)
-    }
-
-    /// Waits until it is ready.
-    pub async fn ready(
-        &self,
-        ended: impl FnMut() -> Option<std::process::ExitStatus>,
-    ) -> Result<(), String> {
-        let admin = Client::new(&format!("http://127.0.0.1:{}", self.admin));
-        process::ready(&admin.map_err(|e| e.to_string())?, ended).await
-    }
-}
-
-/// A sidecar that this process started for itself.
+/// A policy. The sidecar's defaults apply to everything else.
 #[derive(Debug)]
-pub struct ChildSidecar {
-    launch: Launch,
-    process: Process,
-    _ports: Ports,
+pub struct Policy<'a> {
+    /// Its name.
+    pub name: &'a str,
+    /// Its namespace. Policies with the same name and namespace share their locks.
+    pub namespace: &'a str,
+    /// The place of its locks.
+    pub backend: &'a Backend,
+    /// The default ttl of leases.
+    pub ttl: Duration,
+    /// The longest ttl that a caller may request. A Redlock node counts only once it has run for longer than this.
+    pub max_ttl: Duration,
+    /// The longest wait that a caller may request.
+    pub max_wait: Duration,
+}
+
+/// Running sidecars that serve one policy.
+#[derive(Debug)]
+pub struct Sidecars {
+    /// `http://HOST:PORT` of each one's API. It stays the same when the sidecar is restarted.
+    pub urls: Vec<String>,
+    /// Their processes.
+    pub supervisor: Supervisor,
     _folder: Folder,
 }
 
-impl ChildSidecar {
-    /// Starts a sidecar on free ports with a single policy, and waits until it is ready. Its backend may still be
-    /// unavailable.
+impl Sidecars {
+    /// Starts a sidecar for each identity, and waits until all are ready. Their backend may still be unavailable.
+    /// Without a directory for `logs`, the logs are temporary.
     pub async fn start(
-        program: PathBuf,
-        identity: &str,
-        backend: &Backend,
+        program: Option<&Path>,
         policy: &Policy<'_>,
-    ) -> Result<Self, StartError> {
-        let folder = Folder::new()?;
-        policy.write(backend, folder.path())?;
-        let ports = Ports::default();
-        let launch = Launch {
-            program,
-            folder: folder.path().to_owned(),
-            listen: ports.free()?,
-            admin: ports.free()?,
-            identity: identity.to_owned(),
-            log: folder.path().join("sidecar.log"),
-        };
-        let mut process = launch.start()?;
-        if let Err(why) = launch.ready(|| process.ended()).await {
-            let words = process.last_words();
-            return Err(StartError::NotReady { why, words });
+        identities: &[String],
+        logs: Option<&Path>,
+    ) -> Result<Self, CommandError> {
+        let path = find(program)?;
+        let folder = Folder::new().map_err(failed("no temporary directory"))?;
+        let [policies, secrets] = ["policies", "secrets"].map(|name| folder.path().join(name));
+        let written = policy.write(&policies, &secrets);
+        written.map_err(failed("the policy cannot be written"))?;
+        check(&path, &policies, policy.backend.option).await?;
+
+        let logs = logs.unwrap_or(folder.path());
+        let (mut urls, mut programs) = (Vec::new(), Vec::new());
+        for (number, identity) in (1..).zip(identities) {
+            let (listen, admin) = (free_address()?, free_address()?);
+            urls.push(format!("http://{listen}"));
+            programs.push(Program {
+                name: format!("sidecar {number}"),
+                path: path.clone(),
+                command: None,
+                variables: vec![
+                    ("PAWL_POLICIES", policies.display().to_string()),
+                    ("PAWL_SECRETS", secrets.display().to_string()),
+                    ("PAWL_LISTEN", listen.to_string()),
+                    ("PAWL_ADMIN", admin.to_string()),
+                    ("PAWL_IDENTITY", identity.clone()),
+                ],
+                probe: admin,
+                log: logs.join(format!("sidecar-{number}.log")),
+            });
         }
         Ok(Self {
-            launch,
-            process,
-            _ports: ports,
+            urls,
+            supervisor: Supervisor::start(programs).await?,
             _folder: folder,
         })
     }
+}
 
-    /// `http://HOST:PORT` of its API.
-    pub fn url(&self) -> String {
-        self.launch.url()
+/// The sidecar's program: the named one, else the one beside this program, else the one on the PATH.
+fn find(named: Option<&Path>) -> Result<PathBuf, CommandError> {
+    let beside = std::env::current_exe().map(|own| own.with_file_name(PROGRAM));
+    let path = std::env::var_os("PATH").unwrap_or_default();
+    let on_path = std::env::split_paths(&path).map(|folder| folder.join(PROGRAM));
+    let mut usual = beside.into_iter().chain(on_path);
+    let found = match named {
+        // Absolute, because a bare name would be looked up on the PATH.
+        Some(named) => named.canonicalize().ok(),
+        None => usual.find(|program| program.is_file()),
+    };
+    found.ok_or_else(|| {
+        let place = named.map(|named| format!("at {}", named.display()));
+        let place = place.unwrap_or("beside this program or on the PATH".to_owned());
+        CommandError::Usage(format!(
+            "there is no pawl-sidecar {place}; build it with `cargo build --release -p pawl-sidecar`, or name it with --sidecar-bin"
+        ))
+    })
+}
+
+/// Lets the sidecar judge the policy, because a running sidecar only logs an invalid one.
+async fn check(program: &Path, policies: &Path, option: &str) -> Result<(), CommandError> {
+    let mut command = Command::new(program);
+    command.arg("--check").arg(policies).env_clear();
+    let output = command.kill_on_drop(true).output().await;
+    let output = output.map_err(failed(format!("cannot run {}", program.display())))?;
+    if output.status.success() {
+        return Ok(());
     }
+    let verdict = [output.stdout, output.stderr].concat();
+    Err(CommandError::Usage(format!(
+        "{option}: the sidecar refuses the policy that was made of it:\n{}",
+        String::from_utf8_lossy(&verdict).trim_end()
+    )))
+}
 
-    /// Restarts the sidecar whenever it ends, as a kubelet would, until `stop`; then shuts it down.
-    pub async fn tend(mut self, stop: CancellationToken) {
-        let mut pause = LOOK;
-        loop {
-            tokio::select! {
-                () = stop.cancelled() => return self.process.end(END_LIMIT).await,
-                () = tokio::time::sleep(pause) => pause = LOOK,
-            }
-            if let Some(status) = self.process.ended() {
-                let words = self.process.last_words();
-                tracing::warn!(%status, words, "the sidecar ended; starting it again");
-                pause = RESTART;
-                match self.launch.start() {
-                    Ok(process) => self.process = process,
-                    Err(error) => tracing::error!(%error, "the sidecar cannot be started again"),
-                }
+impl Policy<'_> {
+    /// Writes the policy, and its credentials to files that only this user can read.
+    fn write(&self, policies: &Path, secrets: &Path) -> io::Result<()> {
+        let Backend { kind, spec, .. } = self.backend;
+        // Independent Redlock nodes have no common order.
+        let order = if *kind == "redlock" { "Any" } else { "Fifo" };
+        let document = json!({
+            "apiVersion": "pawl.dev/v1alpha1",
+            "kind": "LockPolicy",
+            "metadata": { "name": self.name, "namespace": self.namespace },
+            "spec": {
+                "purpose": "Efficiency",
+                "backend": { (*kind): spec },
+                "lease": { "ttl": format_duration(self.ttl), "maxTtl": format_duration(self.max_ttl), "maxHold": "10m" },
+                "acquire": { "maxWait": format_duration(self.max_wait), "order": order },
+            },
+        });
+        let secrets = secrets.join(self.name);
+        fs::create_dir_all(policies)?;
+        fs::create_dir_all(&secrets)?;
+        for (name, value) in &self.backend.secrets {
+            let mut private = File::options();
+            private.create_new(true).write(true).mode(0o600);
+            private.open(secrets.join(name))?.write_all(value)?;
+        }
+        fs::write(policies.join("policy.json"), format!("{document:#}"))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::fs::PermissionsExt;
+
+    use super::*;
+
+    #[test]
+    fn credentials_are_in_private_files_and_not_in_the_policy() {
+        for text in [
+            "redis://ann:hunt%40er2@h:1/2",
+            "postgres://ann:hunt%40er2@h/app",
+            "redlock:redis://ann:hunt%40er2@h:1,ann:hunt%40er2@i:1,j:1",
+            "etcd://ann:hunt%40er2@h,i",
+            "zookeeper://ann:hunt%40er2@h,i/x",
+        ] {
+            let backend = Backend::parse(text).unwrap();
+            let second = Duration::from_secs(1);
+            let policy = Policy {
+                name: "accounts",
+                namespace: "race",
+                backend: &backend,
+                ttl: second,
+                max_ttl: second,
+                max_wait: second,
+            };
+            let (policies, secrets) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+            policy.write(policies.path(), secrets.path()).unwrap();
+
+            let written = fs::read_to_string(policies.path().join("policy.json")).unwrap();
+            assert!(written.contains("credentialsSecretRef"), "{written}");
+            let shown = format!("{written} {policy:?}");
+            assert!(!shown.contains("er2") && !shown.contains("ann"), "{shown}");
+            for (name, value) in [("username", "ann"), ("password", "hunt@er2")] {
+                let file = secrets.path().join("accounts").join(name);
+                assert_eq!(fs::read_to_string(&file).unwrap(), value, "{text}");
+                assert_eq!(file.metadata().unwrap().permissions().mode() & 0o777, 0o600);
             }
         }
     }

@@ -5,20 +5,10 @@ use std::time::Duration;
 /// The longest duration of any option or header.
 pub const LONGEST: Duration = Duration::from_hours(24);
 
-/// The reason why a text is not a duration.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum DurationError {
-    /// The text is not a sequence of numbers with units.
-    #[error("`{0}` is not a duration; write it like 250ms, 10s or 1h30m")]
-    Malformed(String),
-    /// More than [`LONGEST`].
-    #[error("`{0}` is too long; at most 24h")]
-    TooLong(String),
-}
-
 /// Parses a Gateway-API duration: `1h30m`, `10s`, `250ms`, `0s`. At most 24 hours.
-pub fn parse_duration(text: &str) -> Result<Duration, DurationError> {
-    let malformed = || DurationError::Malformed(text.chars().take(40).collect());
+pub fn parse_duration(text: &str) -> Result<Duration, String> {
+    let shown: String = text.chars().take(40).collect();
+    let malformed = || format!("`{shown}` is not a duration; write it like 250ms, 10s or 1h30m");
     let mut rest = text;
     let mut total = Duration::ZERO;
     if rest.is_empty() {
@@ -42,7 +32,7 @@ pub fn parse_duration(text: &str) -> Result<Duration, DurationError> {
         rest = &rest[unit..];
         total += Duration::from_millis(number.saturating_mul(millis));
         if total > LONGEST {
-            return Err(DurationError::TooLong(text.to_owned()));
+            return Err(format!("`{shown}` is too long; at most 24h"));
         }
     }
     Ok(total)
@@ -68,28 +58,8 @@ pub fn format_duration(d: Duration) -> String {
 }
 
 /// Milliseconds with two decimal places, for tables and reports.
-#[expect(
-    clippy::cast_precision_loss,
-    clippy::cast_possible_truncation,
-    reason = "rounded to hundredths of a millisecond on purpose; exact up to 2^52 microseconds"
-)]
 pub fn millis(d: Duration) -> f64 {
-    ((d.as_micros() as u64) as f64 / 10.0).round() / 100.0
-}
-
-/// The value at quantile `q` (0 to 1, nearest rank) of `samples`; zero if there are none.
-#[expect(
-    clippy::cast_precision_loss,
-    clippy::cast_possible_truncation,
-    clippy::cast_sign_loss,
-    reason = "an index into a sample list, rounded up and clamped to its bounds"
-)]
-pub fn quantile(samples: &[Duration], q: f64) -> Duration {
-    let mut sorted = samples.to_vec();
-    sorted.sort_unstable();
-    let rank = (sorted.len() as f64 * q).ceil() as usize;
-    let index = rank.clamp(1, sorted.len().max(1)) - 1;
-    sorted.get(index).copied().unwrap_or(Duration::ZERO)
+    (d.as_secs_f64() * 100_000.0).round() / 100.0
 }
 
 #[cfg(test)]
@@ -144,24 +114,9 @@ mod tests {
             "9999999999s",
             "1sé",
         ] {
-            assert!(
-                matches!(parse_duration(text), Err(DurationError::Malformed(_))),
-                "{text}"
-            );
+            let error = parse_duration(text).unwrap_err();
+            assert!(error.contains("is not a duration"), "{text}");
         }
-        assert!(matches!(
-            parse_duration("25h"),
-            Err(DurationError::TooLong(_))
-        ));
-    }
-
-    #[test]
-    fn quantiles_are_of_the_samples() {
-        let samples: Vec<_> = (1..=100).rev().map(Duration::from_millis).collect();
-        assert_eq!(quantile(&samples, 0.5), Duration::from_millis(50));
-        assert_eq!(quantile(&samples, 0.99), Duration::from_millis(99));
-        assert_eq!(quantile(&samples, 1.0), Duration::from_millis(100));
-        assert_eq!(quantile(&[], 0.5), Duration::ZERO);
-        assert!((millis(Duration::from_micros(1234)) - 1.23).abs() < f64::EPSILON);
+        assert!(parse_duration("25h").unwrap_err().contains("too long"));
     }
 }

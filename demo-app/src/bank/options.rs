@@ -1,18 +1,13 @@
 //! The options of `pawl-demo bank`. Each can also be set by an environment variable.
 
-#![expect(
-    clippy::doc_markdown,
-    reason = "the comments are help texts, not Markdown"
-)]
-
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, ValueEnum};
 
-use super::StartError;
 use super::mode::LockMode;
+use crate::error::CommandError;
 use crate::units::{parse_duration, parse_switch};
 use crate::{locks, store};
 
@@ -154,7 +149,7 @@ impl Options {
         name
     }
 
-    pub(super) fn store_options(&self) -> Result<store::Options, StartError> {
+    pub(super) fn store_options(&self) -> Result<store::Options, CommandError> {
         let is_name = |s: &str| {
             s.len() <= 63
                 && s.starts_with(|c: char| c.is_ascii_lowercase())
@@ -163,7 +158,7 @@ impl Options {
         };
         if !is_name(&self.schema) {
             let text = "--schema: write up to 63 of a-z, 0-9 and _, a letter first";
-            return Err(StartError::Options(text.to_owned()));
+            return Err(CommandError::Usage(text.to_owned()));
         }
         Ok(store::Options {
             schema: self.schema.clone(),

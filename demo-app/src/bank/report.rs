@@ -44,9 +44,9 @@ pub async fn keep_announcing(bank: Arc<Bank>, stop: CancellationToken) {
 /// This replica's report.
 pub async fn own(bank: &Bank) -> Value {
     let teller = &bank.teller;
-    let (sidecar, locks) = match &teller.pawl {
+    let (sidecar, locks) = match &teller.locks {
         None => (Value::Null, Value::Null),
-        Some(pawl) => match tokio::time::timeout(EVERY, pawl.locks()).await {
+        Some(locks) => match tokio::time::timeout(EVERY, locks.pawl.locks()).await {
             Ok(Ok(locks)) => ("up".into(), held(&locks)),
             Ok(Err(_)) | Err(_) => ("down".into(), Value::Null),
         },

@@ -13,7 +13,8 @@ use serde::Serialize;
 use super::mode::LockMode;
 use super::problem::BankError;
 use crate::clock::Instant;
-use crate::pawl::{Lease, Pawl, PawlError, Terms};
+use crate::locks::Locks;
+use crate::pawl::{Lease, Pawl, PawlError};
 use crate::store::{Account, Change, Guard, Order, Outcome, Store, Tokens};
 
 mod ways;
@@ -113,9 +114,7 @@ pub struct Teller {
     /// Whether writes carry fencing tokens.
     pub fencing: bool,
     /// The sidecar, in the lock mode `sidecar`.
-    pub pawl: Option<Pawl>,
-    /// The terms of each lock.
-    pub terms: Terms,
+    pub locks: Option<Locks>,
     /// The time between the check and the write.
     pub think: Duration,
     /// How long `optimistic` retries.
@@ -135,9 +134,10 @@ impl Teller {
         decide: &Decide,
     ) -> Result<Receipt, BankError> {
         self.add_missing(subject).await?;
-        let served = match (self.mode, &self.pawl) {
-            (LockMode::Sidecar, Some(pawl)) if caller.token.is_none() => {
-                self.under_a_lock(pawl, subject, caller.delay, decide).await
+        let served = match (self.mode, &self.locks) {
+            (LockMode::Sidecar, Some(locks)) if caller.token.is_none() => {
+                self.under_a_lock(locks, subject, caller.delay, decide)
+                    .await
             }
             (LockMode::Row, _) => self.in_a_transaction(subject, caller, decide).await,
             (LockMode::Optimistic, _) => self.until_unchanged(subject, caller, decide).await,
@@ -151,10 +151,10 @@ impl Teller {
 
     /// Creates an order under the lock that each later change of it takes; `false` if an order with this id exists.
     pub async fn create(&self, order: Order, caller: Caller) -> Result<bool, BankError> {
-        let lease = match &self.pawl {
-            Some(pawl) if caller.token.is_none() => {
+        let lease = match &self.locks {
+            Some(Locks { pawl, terms, .. }) if caller.token.is_none() => {
                 let key = format!("order/{}", order.id);
-                let lease = pawl.acquire_if_reachable(&[&key], &self.terms).await?;
+                let lease = pawl.acquire_if_reachable(&[&key], terms).await?;
                 Some((pawl, lease))
             }
             _ => None,

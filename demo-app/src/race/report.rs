@@ -1,178 +1,103 @@
-//! The results of a run: `race.json`. Its format is an interface, which `demo-app/README.md` describes.
+//! The results of all rounds, as a table for the terminal and as `race.json`.
+//!
+//! The format of `race.json` is an interface, which `demo-app/README.md` describes.
 
-use serde::{Deserialize, Serialize};
+use comfy_table::{CellAlignment, Table, TableComponent, presets::UTF8_HORIZONTAL_ONLY};
+use serde_json::{Value, json};
 
-/// The whole of `race.json`.
-#[derive(Debug, Clone, Default, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase", deny_unknown_fields)]
-pub struct Report {
-    /// The backend's kind.
-    pub backend: String,
-    /// The results of each act. Acts that were not run are missing.
-    pub acts: Acts,
-    /// How long applied deductions waited for others in the act `race`.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub waits: Vec<WaitRow>,
-    /// Whether the run passed.
-    pub passed: bool,
-    /// The faults, one sentence each.
-    pub failures: Vec<String>,
-    /// When the run started, in milliseconds since the Unix epoch.
-    pub started_at_ms: i64,
-    /// The duration of the run.
-    pub seconds: f64,
+use super::round::{AMOUNT, BALANCE, Round};
+use super::stage::Stage;
+use crate::clock;
+
+/// A column of the table: its head, and its text for a round.
+type Column = (&'static str, fn(&Round) -> String);
+
+const COLUMNS: [Column; 11] = [
+    ("lock mode", |round| round.mode.name().to_owned()),
+    ("replicas", |round| round.replicas.to_string()),
+    ("at once", |round| round.operations.to_string()),
+    ("applied", |round| round.applied.to_string()),
+    ("expected", |round| round.expected.to_string()),
+    ("actual", |round| round.actual.to_string()),
+    ("lost", |round| round.lost_updates.to_string()),
+    ("p50 ms", |round| format!("{:.0}", round.p50_ms)),
+    ("p99 ms", |round| format!("{:.0}", round.p99_ms)),
+    ("wait p50", |round| format!("{:.0}", round.p50_wait_ms)),
+    ("wait max", |round| format!("{:.0}", round.max_wait_ms)),
+];
+
+/// The results of a run.
+#[derive(Debug)]
+pub(super) struct Report {
+    /// The kind of the backend.
+    pub(super) backend: &'static str,
+    pub(super) rounds: Vec<Round>,
+    /// The faults of all rounds. The run has passed if there are none.
+    pub(super) failures: Vec<String>,
+    started_at_ms: i64,
+    seconds: f64,
 }
 
-/// The results of each act.
-#[derive(Debug, Clone, Default, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase", deny_unknown_fields)]
-pub struct Acts {
-    /// Concurrent deductions.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub race: Vec<RaceRow>,
-    /// A holder is killed.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub crash: Vec<CrashRow>,
-    /// A holder writes late.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub stall: Vec<StallRow>,
-    /// Order of service.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub queue: Vec<QueueRow>,
-    /// A Redlock with stopped nodes.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub nodes: Vec<NodesRow>,
-    /// The cost of a lock.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub overhead: Vec<OverheadRow>,
-}
+impl Report {
+    pub(super) fn new(stage: &Stage<'_>, rounds: Vec<Round>) -> Self {
+        let mut failures = Vec::new();
+        for round in &rounds {
+            let name = format!("mode {}, {} replicas", round.mode.name(), round.replicas);
+            failures.extend(round.faults.iter().map(|fault| format!("{name}: {fault}")));
+        }
+        let took = stage.began.elapsed();
+        Self {
+            backend: stage.backend,
+            rounds,
+            failures,
+            started_at_ms: clock::wall_ms() - i64::try_from(took.as_millis()).unwrap_or(0),
+            seconds: (took.as_secs_f64() * 10.0).round() / 10.0,
+        }
+    }
 
-/// One round of the act `race`.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase", deny_unknown_fields)]
-pub struct RaceRow {
-    /// The lock mode.
-    pub mode: String,
-    /// The number of replicas.
-    pub replicas: usize,
-    /// The number of concurrent deductions.
-    pub operations: usize,
-    /// The initial balance minus the acknowledged deductions.
-    pub expected: i64,
-    /// The balance in the store.
-    pub actual: i64,
-    /// Acknowledged deductions that are missing from the balance.
-    pub lost_updates: i64,
-    /// Median duration of a deduction, including declined ones.
-    pub p50_ms: f64,
-    /// 99th percentile of the duration.
-    pub p99_ms: f64,
-}
+    /// The table with its title, and the verdict.
+    pub(super) fn table(&self) -> String {
+        let cells = |round| COLUMNS.map(|(_, cell)| cell(round));
+        let mut table = Table::new();
+        table
+            .load_preset(UTF8_HORIZONTAL_ONLY)
+            .remove_style(TableComponent::HorizontalLines)
+            .remove_style(TableComponent::MiddleIntersections)
+            .set_header(COLUMNS.map(|(head, _)| head))
+            .add_rows(self.rounds.iter().map(cells));
+        for numbers in table.column_iter_mut().skip(1) {
+            numbers.set_cell_alignment(CellAlignment::Right);
+            numbers.set_padding((0, 1));
+        }
+        let verdict = match &self.failures[..] {
+            [] => "PASSED: no lock mode lost an update, and the unlocked mode did.".to_owned(),
+            failures => format!("FAILED\n  {}", failures.join("\n  ")),
+        };
+        let backend = self.backend;
+        format!(
+            "Deductions of {AMOUNT} from a balance of {BALANCE}, all at the same instant; Pawl's backend is {backend}\n{table}\n{verdict}"
+        )
+    }
 
-/// How long the deductions of a round waited for others.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase", deny_unknown_fields)]
-pub struct WaitRow {
-    /// The lock mode.
-    pub mode: String,
-    /// The number of replicas.
-    pub replicas: usize,
-    /// Deductions that were applied.
-    pub applied: usize,
-    /// Deductions that were declined because the balance was too low.
-    pub declined: usize,
-    /// Deductions that the fence refused.
-    pub fenced: usize,
-    /// Median wait of applied deductions.
-    pub p50_wait_ms: f64,
-    /// Longest wait of applied deductions.
-    pub max_wait_ms: f64,
-}
-
-/// The act `crash`.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase", deny_unknown_fields)]
-pub struct CrashRow {
-    /// The killed processes: `bank`, or `bank and sidecar`.
-    pub killed: String,
-    /// The lease's ttl.
-    pub ttl_ms: u64,
-    /// From the kill until the next caller held the key; `null` if it never did.
-    pub takeover_ms: Option<f64>,
-    /// The killed holder's fencing token.
-    pub token_before: u64,
-    /// Its successor's fencing token.
-    pub token_after: Option<u64>,
-    /// Acknowledged deductions that are missing from the balance.
-    pub lost_updates: i64,
-}
-
-/// One run of the act `stall`.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase", deny_unknown_fields)]
-pub struct StallRow {
-    /// How the holder was paused: `sleep` or `sigstop`.
-    pub pause: String,
-    /// Whether writes were fenced.
-    pub fencing: bool,
-    /// The lease's ttl.
-    pub ttl_ms: u64,
-    /// The outcome of the late write: `applied`, or the code of its refusal.
-    pub late_write: String,
-    /// Whether the release reported that the lock had been lost.
-    pub told_lost: bool,
-    /// The initial balance minus the acknowledged deductions.
-    pub expected: i64,
-    /// The balance in the store.
-    pub actual: i64,
-    /// Acknowledged deductions that are missing from the balance.
-    pub lost_updates: i64,
-}
-
-/// One order of the act `queue`.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase", deny_unknown_fields)]
-pub struct QueueRow {
-    /// `Fifo` or `Any`.
-    pub order: String,
-    /// The number of sidecars.
-    pub sidecars: usize,
-    /// The number of waiters.
-    pub waiters: usize,
-    /// Waiters that got the key.
-    pub served: usize,
-    /// Pairs of waiters that were served in the opposite order of their arrival.
-    pub inversions: usize,
-    /// From the first holder's release until the last waiter's grant.
-    pub drained_ms: f64,
-}
-
-/// One step of the act `nodes`.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase", deny_unknown_fields)]
-pub struct NodesRow {
-    /// The number of Redis servers.
-    pub nodes: usize,
-    /// The number of stopped servers.
-    pub stopped: usize,
-    /// `granted`, or the code of the refusal.
-    pub outcome: String,
-    /// The duration of the attempt. Nodes that were just started do not count yet.
-    pub took_ms: f64,
-}
-
-/// One lock mode of the act `overhead`.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase", deny_unknown_fields)]
-pub struct OverheadRow {
-    /// The lock mode.
-    pub mode: String,
-    /// The number of consecutive deductions, without a pause.
-    pub operations: usize,
-    /// Median duration of a deduction.
-    pub p50_ms: f64,
-    /// 99th percentile of the duration.
-    pub p99_ms: f64,
-    /// Operations per second.
-    pub per_second: f64,
+    /// The whole of `race.json`.
+    pub(super) fn json(&self) -> Value {
+        let rows = |row: fn(&Round) -> Value| self.rounds.iter().map(row).collect::<Value>();
+        let race = rows(|r| {
+            json!({
+                "mode": r.mode.name(), "replicas": r.replicas, "operations": r.operations, "expected": r.expected,
+                "actual": r.actual, "lostUpdates": r.lost_updates, "p50Ms": r.p50_ms, "p99Ms": r.p99_ms,
+            })
+        });
+        let waits = rows(|r| {
+            json!({
+                "mode": r.mode.name(), "replicas": r.replicas, "applied": r.applied, "declined": r.declined,
+                "fenced": r.fenced, "p50WaitMs": r.p50_wait_ms, "maxWaitMs": r.max_wait_ms,
+            })
+        });
+        json!({
+            "backend": self.backend, "acts": { "race": race }, "waits": waits,
+            "passed": self.failures.is_empty(), "failures": self.failures,
+            "startedAtMs": self.started_at_ms, "seconds": self.seconds,
+        })
+    }
 }

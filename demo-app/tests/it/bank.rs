@@ -7,8 +7,7 @@ use hyper::Method;
 use rustix::process::Signal;
 use serde_json::json;
 
-use crate::fake_sidecar::{Fault, program};
-use crate::support::{Bank, Running, books, free_port, until};
+use crate::support::{Bank, books, sidecar, until};
 
 #[tokio::test]
 async fn an_account_is_opened_read_and_spent_from() {
@@ -290,7 +289,7 @@ async fn pending_requests_are_answered_at_shutdown() {
 #[tokio::test]
 async fn a_caller_that_leaves_does_not_leave_the_lock_behind() {
     let dir = tempfile::tempdir().unwrap();
-    let (sidecar, _process) = fake(dir.path(), Fault::None).await;
+    let (sidecar, _process) = sidecar(dir.path()).await;
     let bank = Bank::start_with_sidecar(dir.path(), &sidecar).await;
     {
         let headers = [("x-simulate-delay", "500ms")];
@@ -313,39 +312,21 @@ async fn a_caller_that_leaves_does_not_leave_the_lock_behind() {
         (200, Some(80)),
         "both were done, one after the other"
     );
-    assert_eq!(receipt["lock"]["fencingToken"], 2);
+    let token = receipt["lock"]["fencingToken"].as_i64().unwrap();
+    assert_eq!(bank.get("/api/balance/ann").await.1["lastToken"], token);
     let pay = json!({"userId": "ann", "orderId": "o-1"});
-    bank.post("/api/orders/o-1", json!({"amount": 80})).await;
+    let (_, created) = bank.post("/api/orders/o-1", json!({"amount": 80})).await;
+    let created = created["lastToken"].as_i64().unwrap();
+    assert!(created > 0, "an order is created under a lock");
     let (status, receipt) = bank.post("/api/payment", pay).await;
     assert_eq!(
         (status, receipt["orderStatus"].as_str()),
         (200, Some("paid")),
         "{receipt}"
     );
-    // The order was also created under a lock.
-    assert_eq!(
-        bank.get("/api/orders/o-1").await.1["lastToken"],
-        5,
-        "each key has its own token"
-    );
-    assert_eq!(bank.get("/api/balance/ann").await.1["lastToken"], 4);
-}
-
-/// Starts a fake sidecar and returns its address.
-pub(crate) async fn fake(dir: &std::path::Path, fault: Fault) -> (String, Running) {
-    let (listen, admin) = (
-        format!("127.0.0.1:{}", free_port()),
-        format!("127.0.0.1:{}", free_port()),
-    );
-    let mut command = std::process::Command::new(program(dir, fault));
-    command
-        .args(["--listen", &listen, "--admin", &admin])
-        .stdout(std::process::Stdio::null());
-    let process = Running(command.spawn().unwrap());
-    let client = pawl_demo::wire::Client::new(&format!("http://{admin}")).unwrap();
-    until("the fake is ready", async || {
-        client.get("/readyz", Duration::from_secs(1)).await.is_ok()
-    })
-    .await;
-    (format!("http://{listen}"), process)
+    // Each key has its own token, and the receipt shows that of the first one.
+    let of_account = bank.get("/api/balance/ann").await.1["lastToken"].as_i64();
+    let of_order = bank.get("/api/orders/o-1").await.1["lastToken"].as_i64();
+    assert_eq!(of_account, receipt["lock"]["fencingToken"].as_i64());
+    assert!(of_account > Some(token) && of_order > Some(created));
 }

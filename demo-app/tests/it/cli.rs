@@ -2,11 +2,14 @@
 
 use std::net::TcpListener;
 
-use crate::fake_sidecar::{Fault, program};
-use crate::support::{demo, output};
+use crate::support::{demo, output, script};
 
 async fn run(arguments: &[&str]) -> (i32, String, String) {
-    let ended = output(demo(arguments)).await;
+    finish(demo(arguments)).await
+}
+
+async fn finish(command: std::process::Command) -> (i32, String, String) {
+    let ended = output(command).await;
     let text = |bytes| String::from_utf8(bytes).unwrap();
     (
         ended.status.code().unwrap(),
@@ -36,7 +39,6 @@ async fn every_command_explains_itself() {
                 "--backend",
                 "redlock:",
                 "--serve",
-                "crash",
                 "Exits 1 when a lock mode lost an update",
             ],
         ),
@@ -59,8 +61,6 @@ async fn every_command_explains_itself() {
 async fn wrong_usage_exits_with_64_and_says_why() {
     let dir = tempfile::tempdir().unwrap();
     let out = dir.path().to_str().unwrap();
-    let sidecar = program(dir.path(), Fault::None);
-    let sidecar = sidecar.to_str().unwrap();
     for (arguments, words) in [
         (&[][..], "Usage"),
         (&["rob"], "unrecognized subcommand"),
@@ -76,7 +76,7 @@ async fn wrong_usage_exits_with_64_and_says_why() {
         ),
         (
             &["bank", "--use-redis-lock", "--redis-url", "a:1,b:1"],
-            "REDIS_URL: redlock needs an odd number",
+            "REDIS_URL: the sidecar refuses",
         ),
         (
             &["bank", "--use-redis-lock", "--sidecar-bin", "/nowhere"],
@@ -91,7 +91,6 @@ async fn wrong_usage_exits_with_64_and_says_why() {
             &["bank", "--lock-mode", "none", "--store", "mysql://x"],
             "this is not a store",
         ),
-        (&["race", "--act", "sing"], "stall"),
         (
             &["race", "--out", out, "--backend", "mysql://u:hidden@h"],
             "--backend: write memory, redis://",
@@ -102,11 +101,19 @@ async fn wrong_usage_exits_with_64_and_says_why() {
                 "--out",
                 out,
                 "--backend",
-                "redlock:a:1,b:2",
-                "--sidecar-bin",
-                sidecar,
+                "redlock:u:hidden@a:1,b:2",
             ],
-            "odd number",
+            "spec.backend.redlock.nodes",
+        ),
+        (
+            &[
+                "race",
+                "--out",
+                out,
+                "--backend",
+                "postgres://h/db?password=hidden",
+            ],
+            "spec.backend.postgres.url",
         ),
         (
             &[
@@ -121,7 +128,9 @@ async fn wrong_usage_exits_with_64_and_says_why() {
         (&["load", "--url", "https://bank"], "is not an address"),
         (&["load", "--rate", "0"], "0 is not in 1..=100000"),
     ] {
-        let (code, _, err) = run(arguments).await;
+        let mut command = demo(arguments);
+        command.env("BANK_LISTEN", "127.0.0.1:0");
+        let (code, _, err) = finish(command).await;
         assert_eq!(code, 64, "{arguments:?}: {err}");
         assert!(
             err.contains(words),
@@ -155,40 +164,27 @@ async fn a_port_in_use_is_reported_as_such() {
         "{err}"
     );
 
-    let sidecar = program(dir.path(), Fault::None);
     let (out, serve) = (dir.path().join("out"), format!("--serve={address}"));
-    let arguments = [
-        "race",
-        "--sidecar-bin",
-        sidecar.to_str().unwrap(),
-        "--out",
-        out.to_str().unwrap(),
-        &serve,
-    ];
+    let arguments = ["race", "--out", out.to_str().unwrap(), &serve];
     let (code, _, err) = run(&arguments).await;
     assert_eq!(code, 1);
     assert!(
-        err.contains("the port is in use; name another with --serve=IP:PORT"),
+        err.contains("Address already in use (os error 98); name another address with --serve="),
         "{err}"
     );
 }
 
 #[tokio::test]
 async fn a_sidecar_that_ends_is_reported_with_the_end_of_its_log() {
-    use std::os::unix::fs::PermissionsExt;
     let dir = tempfile::tempdir().unwrap();
-    let broken = dir.path().join("broken");
-    std::fs::write(
-        &broken,
-        "#!/bin/sh\necho 'policy accounts: no such backend' >&2\nexit 64\n",
-    )
-    .unwrap();
-    std::fs::set_permissions(&broken, std::fs::Permissions::from_mode(0o755)).unwrap();
+    let broken =
+        "[ \"$1\" = --check ] && exit; echo 'policy accounts: no such backend' >&2; exit 64";
+    let broken = script(dir.path(), broken);
     let out = dir.path().join("out");
     let (code, _, err) = run(&[
         "race",
         "--sidecar-bin",
-        broken.to_str().unwrap(),
+        &broken,
         "--out",
         out.to_str().unwrap(),
     ])

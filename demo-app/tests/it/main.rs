@@ -8,7 +8,6 @@
 
 mod bank;
 mod cli;
-mod fake_sidecar;
 mod fences;
 mod load;
 mod pawl;

@@ -1,130 +1,68 @@
-//! Tests of the race with correct and with faulty sidecars. Each act must detect its fault.
+//! Tests of the race: its results, its verdict on a lock that does not exclude, and its children.
 
 use std::collections::BTreeSet;
 use std::path::Path;
-use std::process::Output;
+use std::process::Command;
 use std::time::Duration;
 
-use pawl_demo::race::report::Report;
 use pawl_demo::wire::Client;
 use rustix::process::Signal;
+use serde_json::{Value, json};
 
-use crate::fake_sidecar::{Fault, program};
-use crate::support::{Running, demo, free_port, output, until};
+use crate::support::{IN_MEMORY, Running, demo, free_port, output, script, sidecar_program, until};
 
-struct Played {
-    code: i32,
-    json: serde_json::Value,
-    stdout: String,
-    stderr: String,
-    report: Report,
+/// The race, with its results in `out`.
+fn race(out: &Path, arguments: &[&str]) -> Command {
+    let mut command = demo(&["race", "--out", out.to_str().unwrap()]);
+    command.args(arguments);
+    command
 }
 
-async fn play(fault: Fault, arguments: &[&str]) -> Played {
-    let dir = tempfile::tempdir().unwrap();
-    let sidecar = program(dir.path(), fault);
-    let out = dir.path().join("out");
-    let mut command = demo(&[
-        "race",
-        "--out",
-        out.to_str().unwrap(),
-        "--sidecar-bin",
-        sidecar.to_str().unwrap(),
-    ]);
-    command.args(arguments);
-    let Output {
-        status,
-        stdout,
-        stderr,
-    } = output(command).await;
-    let (stdout, stderr) = (
-        String::from_utf8(stdout).unwrap(),
-        String::from_utf8(stderr).unwrap(),
-    );
-    let json = std::fs::read_to_string(out.join("race.json"))
-        .unwrap_or_else(|e| panic!("{e}\n{stdout}\n{stderr}"));
-    let svg = std::fs::read_to_string(out.join("race.svg")).unwrap();
-    assert!(
-        svg.starts_with("<svg") && svg.trim_end().ends_with("</svg>"),
-        "{svg}"
-    );
-    Played {
-        code: status.code().unwrap(),
-        json: serde_json::from_str(&json).unwrap(),
-        stdout,
-        stderr,
-        report: serde_json::from_str(&json).unwrap(),
-    }
+/// Runs the race, and returns its exit code, its output and `race.json`.
+async fn play(out: &Path, arguments: &[&str]) -> (Option<i32>, String, Value) {
+    let ended = output(race(out, arguments)).await;
+    let printed = String::from_utf8([ended.stderr, ended.stdout].concat()).unwrap();
+    let json = std::fs::read_to_string(out.join("race.json"));
+    let json = json.unwrap_or_else(|e| panic!("{e}\n{printed}"));
+    let json = serde_json::from_str(&json).unwrap();
+    (ended.status.code(), printed, json)
 }
 
 #[tokio::test]
-async fn with_a_correct_lock_every_act_passes() {
-    // All acts except `nodes`, because the fake sidecar does not support Redis.
-    let acts = ["race", "crash", "stall", "queue", "overhead"];
-    let acts: Vec<&str> = acts.iter().flat_map(|act| ["--act", act]).collect();
-    let played = play(Fault::None, &acts).await;
-    assert_eq!(played.code, 0, "{}\n{}", played.stdout, played.stderr);
-    the_form_is_the_contracts_and_described(&played.json);
-    let Report {
-        backend,
-        acts,
-        passed,
-        failures,
-        ..
-    } = played.report;
-    assert_eq!(
-        (backend.as_str(), passed, failures.as_slice()),
-        ("memory", true, &[][..])
-    );
+async fn only_the_unlocked_mode_loses_money() {
+    let out = tempfile::tempdir().unwrap();
+    let (code, printed, report) = play(out.path(), &[]).await;
+    assert_eq!(code, Some(0), "{printed}");
+    the_form_is_the_contracts_and_described(&report);
+    let verdict = json!([report["backend"], report["passed"], report["failures"]]);
+    assert_eq!(verdict, json!(["memory", true, []]));
 
-    let modes: Vec<&str> = acts.race.iter().map(|r| r.mode.as_str()).collect();
-    assert_eq!(
-        modes,
-        [
-            "none",
-            "none",
-            "sidecar",
-            "sidecar",
-            "row",
-            "row",
-            "optimistic",
-            "optimistic"
-        ]
-    );
-    for row in &acts.race {
-        assert_eq!(row.lost_updates > 0, row.mode == "none", "{row:?}");
-        assert_eq!(row.expected == row.actual, row.mode != "none", "{row:?}");
-        let expected = if row.replicas == 2 { 800 } else { 0 };
-        assert!(row.mode == "none" || row.expected == expected, "{row:?}");
+    let rows = report["acts"]["race"].as_array().unwrap();
+    let modes: Vec<&Value> = rows.iter().map(|row| &row["mode"]).collect();
+    let twice = ["none", "sidecar", "row", "optimistic"].map(|mode| [mode; 2]);
+    assert_eq!(modes, twice.as_flattened());
+    for row in rows {
+        let is_locked = row["mode"] != "none";
+        assert_eq!(row["lostUpdates"] == 0, is_locked, "{row}");
+        assert_eq!(row["expected"] == row["actual"], is_locked, "{row}");
+        let expected = if row["replicas"] == 2 { 800 } else { 0 };
+        assert!(!is_locked || row["expected"] == expected, "{row}");
     }
-    let crash = &acts.crash[0];
-    let takeover = crash.takeover_ms.unwrap();
-    assert!(takeover > 100.0 && takeover < 5000.0, "{crash:?}");
-    let stalls: Vec<_> = acts
-        .stall
-        .iter()
-        .map(|s| (s.fencing, s.late_write.as_str(), s.lost_updates))
-        .collect();
-    let each = [(false, "applied", 1), (true, "stale", 0)];
-    assert_eq!(stalls, [each, each].concat());
-    assert!(
-        acts.queue
-            .iter()
-            .all(|q| q.served == 20 && q.inversions == 0),
-        "{:?}",
-        acts.queue
-    );
-    assert!(
-        acts.overhead.iter().all(|o| o.operations == 1000),
-        "{:?}",
-        acts.overhead
-    );
-    for words in ["PASSED", "lock mode", "optimistic", "Fifo", "sigstop"] {
-        assert!(
-            played.stdout.contains(words),
-            "{words} is missing in\n{}",
-            played.stdout
-        );
+    let svg = std::fs::read_to_string(out.path().join("race.svg")).unwrap();
+    assert!(svg.contains("memory: passed"), "{svg}");
+    let bars = ["bad", "good"].map(|class| svg.matches(&format!(r#"class="{class}"/>"#)).count());
+    assert_eq!(bars, [2, 6], "{svg}");
+    the_readme_shows_what_is_printed(&printed);
+}
+
+/// Compares the screen in the project's README with the real one, except for numbers and the width of gaps.
+fn the_readme_shows_what_is_printed(printed: &str) {
+    let words = |line: &str| line.replace(|c: char| c.is_ascii_digit() || " .-".contains(c), "");
+    let printed: Vec<String> = printed.lines().map(words).collect();
+    let readme = include_str!("../../../README.md");
+    let (_, screen) = readme.split_once("$ make race\n").unwrap();
+    for line in screen.lines().take_while(|line| *line != "```") {
+        assert!(printed.contains(&words(line)), "{line}\n{printed:#?}");
     }
 }
 
@@ -167,110 +105,42 @@ fn fields(value: &serde_json::Value) -> BTreeSet<String> {
 }
 
 #[tokio::test]
-async fn with_a_lock_that_grants_everybody_the_race_fails_and_names_the_mode() {
-    let played = play(Fault::GrantsAll, &["--act", "race"]).await;
-    assert_eq!(played.code, 1, "{}", played.stdout);
-    assert!(!played.report.passed);
-    let after = played
-        .stdout
-        .split_once("FAILED")
-        .expect("the table says that it failed")
-        .1;
+async fn a_lock_that_does_not_exclude_fails_the_race_and_its_mode_is_named() {
+    let dir = tempfile::tempdir().unwrap();
+    // The race starts a sidecar for each replica, and the script makes each one keep its locks in its own memory.
+    let text = format!(
+        "[ \"$1\" = --check ] && echo '{IN_MEMORY}' > \"$2/policy.json\"; exec '{}' \"$@\"",
+        sidecar_program().display()
+    );
+    let sidecar = script(dir.path(), &text);
+    let arguments = ["--backend", "redis://unused", "--sidecar-bin", &sidecar];
+    let arguments = [&arguments[..], &["--replicas", "3", "--think", "100ms"]].concat();
+    let (code, printed, report) = play(dir.path(), &arguments).await;
+    assert_eq!((code, &report["passed"]), (Some(1), &json!(false)));
+    let (_, failures) = printed.split_once("FAILED").expect("the table's verdict");
     // Fencing protects the money by refusing writes that the lock should have prevented, so the fault shows in one of
     // two ways.
-    let is_told = after.contains("updates were lost") || after.contains("stale");
-    assert!(after.contains("race: mode sidecar: ") && is_told, "{after}");
+    let is_named = failures.contains("the lock at once") || failures.contains("stale");
+    assert!(failures.contains("mode sidecar, ") && is_named, "{printed}");
     assert!(
-        !after.contains("mode row") && !after.contains("mode optimistic"),
-        "{after}"
-    );
-}
-
-#[tokio::test]
-async fn a_lock_that_grants_everybody_fails_the_other_acts_too() {
-    for (act, words) in [
-        ("crash", "while its holder was alive"),
-        ("queue", "times two callers held the key at once"),
-    ] {
-        let played = play(Fault::GrantsAll, &["--act", act]).await;
-        assert_eq!(played.code, 1, "{act}: {}", played.stdout);
-        assert!(played.stdout.contains(words), "{act}: {}", played.stdout);
-    }
-}
-
-#[tokio::test]
-async fn a_lock_without_a_majority_of_nodes_fails_the_act_about_them() {
-    // This sidecar grants whatever the state of the nodes.
-    let played = play(Fault::None, &["--act", "nodes"]).await;
-    assert_eq!(played.code, 1, "{}", played.stdout);
-    let words = "nodes: with 3 of 5 stopped a lock was granted";
-    assert!(played.stdout.contains(words), "{}", played.stdout);
-}
-
-#[tokio::test]
-async fn serving_the_last_one_first_fails_the_queue() {
-    let played = play(Fault::Lifo, &["--act", "queue"]).await;
-    assert_eq!(played.code, 1, "{}", played.stdout);
-    assert_eq!(
-        played.report.acts.queue[0].inversions, 190,
-        "all pairs of 20"
-    );
-    assert!(
-        played.stdout.contains("queue: Fifo: 190 pairs"),
-        "{}",
-        played.stdout
-    );
-}
-
-#[tokio::test]
-async fn a_token_that_does_not_increase_fails_stall_and_overhead() {
-    let played = play(Fault::TokenStuck, &["--act", "stall", "--act", "overhead"]).await;
-    assert_eq!(played.code, 1, "{}", played.stdout);
-    for words in [
-        "fencing on: the late write was not refused",
-        "overhead: mode sidecar: the fencing tokens did not increase",
-    ] {
-        assert!(played.stdout.contains(words), "{}", played.stdout);
-    }
-}
-
-#[tokio::test]
-async fn a_release_that_hides_the_loss_fails_the_stall() {
-    let played = play(Fault::NeverTellsLoss, &["--act", "stall"]).await;
-    assert_eq!(played.code, 1, "{}", played.stdout);
-    assert!(
-        played
-            .stdout
-            .contains("fencing off: the release did not say that the lock had been lost"),
-        "{}",
-        played.stdout
+        !failures.contains("mode row") && !failures.contains("mode optimistic"),
+        "{printed}"
     );
 }
 
 #[tokio::test]
 async fn no_child_outlives_the_race() {
     for signal in [Signal::INT, Signal::KILL] {
-        let dir = tempfile::tempdir().unwrap();
-        let sidecar = program(dir.path(), Fault::None);
-        let out = dir.path().join("out");
-        let mut command = demo(&[
-            "race",
-            "--out",
-            out.to_str().unwrap(),
-            "--sidecar-bin",
-            sidecar.to_str().unwrap(),
-        ]);
-        let mut race = Running(command.spawn().unwrap());
-        let log = out.join("logs/bank-none-10.log");
+        let out = tempfile::tempdir().unwrap();
+        // The pause keeps the first banks running until the signal.
+        let mut race = Running(race(out.path(), &["--think", "1m"]).spawn().unwrap());
+        let log = out.path().join("logs/bank-none-10.log");
         until("the banks are open", async || {
             std::fs::read_to_string(&log).is_ok_and(|l| l.contains("open"))
         })
         .await;
         let children = children_of(race.0.id());
-        assert!(
-            children.len() >= 11,
-            "one sidecar and ten banks: {children:?}"
-        );
+        assert_eq!(children.len(), 11, "one sidecar and ten banks");
         race.signal(signal);
         let status = race.ended().await;
         assert!(!status.success());
@@ -282,72 +152,11 @@ async fn no_child_outlives_the_race() {
 }
 
 #[tokio::test]
-async fn a_killed_sidecar_is_restarted_and_nothing_is_lost() {
-    let dir = tempfile::tempdir().unwrap();
-    let sidecar = program(dir.path(), Fault::None);
-    let out = dir.path().join("out");
-    let command = demo(&[
-        "race",
-        "--act",
-        "race",
-        "--out",
-        out.to_str().unwrap(),
-        "--sidecar-bin",
-        sidecar.to_str().unwrap(),
-    ]);
-    let mut command = tokio::process::Command::from(command);
-    command
-        .stdout(std::process::Stdio::piped())
-        .stderr(std::process::Stdio::piped())
-        .kill_on_drop(true);
-    let race = command.spawn().unwrap();
-    let id = race.id().unwrap();
-    let log = out.join("logs/bank-sidecar-10.log");
-    until("the sidecar's mode is played", async || {
-        std::fs::read_to_string(&log).is_ok_and(|l| l.contains("open"))
-    })
-    .await;
-    tokio::time::sleep(Duration::from_millis(100)).await;
-    let victim = children_of(id)
-        .into_iter()
-        .find(|pid| command_of(*pid).contains("fake_sidecar::process"))
-        .unwrap();
-    rustix::process::kill_process(
-        rustix::process::Pid::from_raw(victim).unwrap(),
-        Signal::KILL,
-    )
-    .unwrap();
-    let ended = tokio::time::timeout(Duration::from_mins(2), race.wait_with_output())
-        .await
-        .unwrap()
-        .unwrap();
-    let (stdout, stderr) = (
-        String::from_utf8_lossy(&ended.stdout),
-        String::from_utf8_lossy(&ended.stderr),
-    );
-    assert!(stderr.contains("starting it again"), "{stderr}");
-    let report: Report =
-        serde_json::from_str(&std::fs::read_to_string(out.join("race.json")).unwrap()).unwrap();
-    for row in report.acts.race.iter().filter(|row| row.mode == "sidecar") {
-        assert_eq!(row.lost_updates, 0, "{stdout}");
-    }
-}
-
-#[tokio::test]
 async fn serve_leaves_the_page_up_with_an_account_that_loses_and_one_that_does_not() {
-    let dir = tempfile::tempdir().unwrap();
-    let (sidecar, out) = (program(dir.path(), Fault::None), dir.path().join("out"));
+    let out = tempfile::tempdir().unwrap();
     let address = format!("127.0.0.1:{}", free_port());
-    let mut command = demo(&[
-        "race",
-        "--act",
-        "queue",
-        "--out",
-        out.to_str().unwrap(),
-        &format!("--serve={address}"),
-    ]);
-    command.args(["--sidecar-bin", sidecar.to_str().unwrap()]);
-    let mut race = Running(command.spawn().unwrap());
+    let arguments = ["--replicas", "2", &format!("--serve={address}")];
+    let mut race = Running(race(out.path(), &arguments).spawn().unwrap());
     let page = Client::new(&format!("http://{address}")).unwrap();
     let account = async |name: &str| {
         let answer = page
@@ -367,7 +176,7 @@ async fn serve_leaves_the_page_up_with_an_account_that_loses_and_one_that_does_n
     .await;
     assert_eq!(account("locked").await.unwrap()["lostUpdates"], 0);
     race.signal(Signal::INT);
-    assert_eq!(race.ended().await.code(), Some(0), "the act had passed");
+    assert_eq!(race.ended().await.code(), Some(0), "the race had passed");
     assert!(
         page.get("/livez", Duration::from_secs(1)).await.is_err(),
         "the page is gone"
@@ -390,10 +199,4 @@ fn stat(pid: i32) -> Option<(String, u32)> {
     let text = std::fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
     let mut fields = text.rsplit_once(')')?.1.split_whitespace();
     Some((fields.next()?.to_owned(), fields.next()?.parse().ok()?))
-}
-
-fn command_of(pid: i32) -> String {
-    std::fs::read_to_string(format!("/proc/{pid}/cmdline"))
-        .unwrap_or_default()
-        .replace('\0', " ")
 }

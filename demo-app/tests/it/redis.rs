@@ -41,13 +41,6 @@ async fn bank(
     name: &str,
     options: &[&str],
 ) -> (Bank, i32, String) {
-    let beside =
-        std::path::Path::new(env!("CARGO_BIN_EXE_pawl-demo")).with_file_name("pawl-sidecar");
-    assert!(
-        beside.is_file(),
-        "this test needs {}: cargo build -p pawl-sidecar",
-        beside.display()
-    );
     let log = dir.join(name);
     let own = [
         "--use-redis-lock",

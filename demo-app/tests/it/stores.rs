@@ -354,23 +354,10 @@ async fn postgres_is_reached_by_tls_only_when_its_certificate_is_trusted() {
 async fn a_bank_and_a_race_run_on_postgres() {
     let server = Server::start().await;
     let dir = tempfile::tempdir().unwrap();
-    let sidecar = crate::fake_sidecar::program(dir.path(), crate::fake_sidecar::Fault::None);
     let out = dir.path().join("out");
-    let mut command = crate::support::demo(&[
-        "race",
-        "--act",
-        "race",
-        "--replicas",
-        "3",
-        "--store",
-        &server.url("disable"),
-    ]);
-    command.args([
-        "--out",
-        out.to_str().unwrap(),
-        "--sidecar-bin",
-        sidecar.to_str().unwrap(),
-    ]);
+    let mut command =
+        crate::support::demo(&["race", "--replicas", "3", "--store", &server.url("disable")]);
+    command.args(["--out", out.to_str().unwrap()]);
     let played = crate::support::output(command).await;
     let shown = String::from_utf8_lossy(&played.stdout);
     assert!(

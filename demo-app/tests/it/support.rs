@@ -1,14 +1,13 @@
 //! Starts the demo's programs and sends them requests.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output, Stdio};
-use std::sync::LazyLock;
 use std::time::Duration;
 
 use bytes::Bytes;
 use hyper::{Method, Response};
 use pawl_demo::clock;
-use pawl_demo::process::ports::Ports;
+use pawl_demo::supervisor::ports::free_address;
 use pawl_demo::wire::{Client, request};
 use serde_json::Value;
 
@@ -16,9 +15,7 @@ pub(crate) const LIMIT: Duration = Duration::from_mins(1);
 
 /// A free port of the loopback interface.
 pub(crate) fn free_port() -> u16 {
-    // One instance for all tests, so that no two of them get the same port.
-    static PORTS: LazyLock<Ports> = LazyLock::new(Ports::default);
-    PORTS.free().unwrap()
+    free_address().unwrap().port()
 }
 
 /// `pawl-demo` with arguments, and without related environment variables.
@@ -79,6 +76,51 @@ impl Drop for Running {
         let _ = self.0.kill();
         let _ = self.0.wait();
     }
+}
+
+/// A policy with the backend `memory`.
+pub(crate) const IN_MEMORY: &str = r#"{"apiVersion": "pawl.dev/v1alpha1", "kind": "LockPolicy", "metadata": {"name": "accounts"},
+    "spec": {"backend": {"memory": {}}, "lease": {"maxTtl": "1m"}, "acquire": {"maxWait": "1m"}}}"#;
+
+/// The sidecar's program.
+pub(crate) fn sidecar_program() -> PathBuf {
+    let program = Path::new(env!("CARGO_BIN_EXE_pawl-demo")).with_file_name("pawl-sidecar");
+    assert!(
+        program.is_file(),
+        "this test needs {}: cargo build -p pawl-sidecar",
+        program.display()
+    );
+    program
+}
+
+/// Starts a sidecar with the policy [`IN_MEMORY`], and returns its address.
+pub(crate) async fn sidecar(dir: &Path) -> (String, Running) {
+    let policies = dir.join("policies");
+    std::fs::create_dir(&policies).unwrap();
+    std::fs::write(policies.join("accounts.json"), IN_MEMORY).unwrap();
+    let [listen, admin] = [(); 2].map(|()| free_address().unwrap().to_string());
+    let mut command = Command::new(sidecar_program());
+    command.args(["--listen", &listen, "--admin", &admin]);
+    command.arg("--policies").arg(policies);
+    let process = Running(command.stderr(Stdio::null()).spawn().unwrap());
+    let admin = Client::new(&format!("http://{admin}")).unwrap();
+    until("the sidecar is ready", async || {
+        let answer = admin.get("/readyz", LIMIT).await;
+        answer.is_ok_and(|answer| answer.status().is_success())
+    })
+    .await;
+    (format!("http://{listen}"), process)
+}
+
+/// Writes a shell script, and returns its path.
+pub(crate) fn script(dir: &Path, text: &str) -> String {
+    let path = dir.join("script");
+    // Written by another process: a child of a concurrent test could inherit the open file, which cannot be executed then.
+    let write = r#"printf '#!/bin/sh\n%s\n' "$1" > "$0" && chmod +x "$0""#;
+    let mut command = Command::new("sh");
+    command.args(["-c", write]).arg(&path).arg(text);
+    assert!(command.status().unwrap().success());
+    path.display().to_string()
 }
 
 /// A running bank.

@@ -7,9 +7,7 @@ use futures::future::join_all;
 use hyper::Method;
 use serde_json::Value;
 
-use crate::bank::fake;
-use crate::fake_sidecar::Fault;
-use crate::support::{Bank, books, until};
+use crate::support::{Bank, books, sidecar, until};
 
 /// The media type that `curl -d` declares for every body.
 const FORM: (&str, &str) = ("content-type", "application/x-www-form-urlencoded");
@@ -32,7 +30,7 @@ async fn fenced(bank: &Bank, token: &str, body: &str) -> (u16, Value) {
 async fn two(dir: &Path, mode: &str, think: &str) -> ([Bank; 2], Option<crate::support::Running>) {
     let mut options = vec!["--lock-mode", mode, "--think", think, "--lock-wait", "30s"];
     let sidecar = match mode {
-        "sidecar" => Some(fake(dir, Fault::None).await),
+        "sidecar" => Some(sidecar(dir).await),
         _ => None,
     };
     if let Some((url, _)) = &sidecar {
@@ -177,13 +175,12 @@ async fn five_changes_at_once_are_five_versions_under_each_lock_and_fewer_withou
     }
 }
 
-/// With default settings for ttl and fencing: the lease of the slow request expires within a second, and its write is
-/// late.
-#[tokio::test]
-async fn a_late_write_is_refused_with_default_settings() {
+/// Demo 4: the lease of a slow request expires within a second, another request takes the lock, and the slow one writes
+/// late. Returns its answer, and the order's status afterwards.
+async fn write_late(options: &[&str]) -> ((u16, Value), Value) {
     let dir = tempfile::tempdir().unwrap();
-    let (sidecar, _process) = fake(dir.path(), Fault::None).await;
-    let options = ["--sidecar", &sidecar];
+    let (sidecar, _process) = sidecar(dir.path()).await;
+    let options = [&["--sidecar", &sidecar], options].concat();
     let (slow, quick) = (
         Bank::start(&books(dir.path()), &options).await,
         Bank::start(&books(dir.path()), &options).await,
@@ -203,13 +200,22 @@ async fn a_late_write_is_refused_with_default_settings() {
         post(&quick, "/api/order/123", r#"{"status":"completed"}"#).await
     });
     assert_eq!(done.0, 200, "{}", done.1);
-    assert_eq!(
-        (late.0, late.1["code"].as_str()),
-        (409, Some("stale")),
-        "{}",
-        late.1
-    );
-    assert_eq!(quick.get("/api/orders/123").await.1["status"], "completed");
+    (late, quick.get("/api/orders/123").await.1["status"].take())
+}
+
+#[tokio::test]
+async fn a_late_write_is_refused_with_default_settings() {
+    let ((status, problem), order) = write_late(&[]).await;
+    assert_eq!((status, problem["code"].as_str()), (409, Some("stale")));
+    assert_eq!(order, "completed");
+}
+
+#[tokio::test]
+async fn without_fencing_a_late_write_is_applied_and_the_release_reports_the_loss() {
+    let ((status, receipt), order) = write_late(&["--use-fenced-tokens=false"]).await;
+    assert_eq!(status, 200, "{receipt}");
+    assert!(receipt["lock"]["lost"].is_string(), "{receipt}");
+    assert_eq!(order, "processing");
 }
 
 /// The store assigns the tokens if there is no lock.

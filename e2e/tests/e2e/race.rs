@@ -165,28 +165,19 @@ fn beside(name: &str) -> PathBuf {
     binary
 }
 
-/// Runs all acts, which must pass.
-fn passes(backend: &str, kind: &str, orders: &[&str]) {
+/// Runs the race, which must pass.
+fn passes(backend: &str, kind: &str) {
     let (code, report, said) = Race::start(backend, &[]).ended();
     assert_eq!(code, 0, "{said}");
     assert_eq!(report["backend"], kind);
     assert_eq!(report["failures"], Value::Array(vec![]), "{said}");
-    let acts = &report["acts"];
-    let rows = |act: &str| acts[act].as_array().map_or(0, Vec::len);
-    let counts = ["race", "crash", "stall", "queue", "nodes", "overhead"].map(rows);
-    assert_eq!(counts, [8, 1, 4, orders.len(), 4, 2], "{acts}");
-    let played: Vec<_> = acts["queue"]
-        .as_array()
-        .unwrap()
-        .iter()
-        .map(|row| row["order"].as_str().unwrap())
-        .collect();
-    assert_eq!(played, orders);
+    let rounds = report["acts"]["race"].as_array().map(Vec::len);
+    assert_eq!(rounds, Some(8), "{report}");
 }
 
 #[test]
 fn memory() {
-    passes("memory", "memory", &["Fifo", "Any"]);
+    passes("memory", "memory");
 }
 
 mod test_all {
@@ -195,7 +186,7 @@ mod test_all {
     #[test]
     fn redis() {
         let server = RedisServer::start(RedisOptions::default());
-        passes(&server.url(), "redis", &["Fifo", "Any"]);
+        passes(&server.url(), "redis");
     }
 
     #[test]
@@ -204,54 +195,54 @@ mod test_all {
             .map(|_| RedisServer::start(RedisOptions::default()))
             .collect();
         let urls: Vec<String> = nodes.iter().map(RedisServer::url).collect();
-        passes(&format!("redlock:{}", urls.join(",")), "redlock", &["Any"]);
+        passes(&format!("redlock:{}", urls.join(",")), "redlock");
     }
 
     #[test]
     fn postgres_advisory() {
         let server = PostgresServer::start(PostgresOptions::default());
         let url = server.url().replace("//", "//postgres@");
-        passes(&url, "postgres", &["Fifo", "Any"]);
+        passes(&url, "postgres");
     }
 
     #[test]
     fn postgres_row() {
         let server = PostgresServer::start(PostgresOptions::default());
         let url = server.url().replace("//", "//postgres@") + "?mode=Row";
-        passes(&url, "postgres", &["Fifo", "Any"]);
+        passes(&url, "postgres");
     }
 
     #[test]
     fn etcd() {
         let server = EtcdServer::start();
         let url = format!("etcd://127.0.0.1:{}", server.port());
-        passes(&url, "etcd", &["Fifo", "Any"]);
+        passes(&url, "etcd");
     }
 
     #[test]
     fn zookeeper() {
         let server = ZookeeperServer::start(Duration::from_millis(500));
         let url = format!("zookeeper://127.0.0.1:{}", server.port());
-        passes(&url, "zookeeper", &["Fifo", "Any"]);
+        passes(&url, "zookeeper");
     }
 
     #[test]
     fn redis_behind_sentinels() {
         let set = SentinelSet::start(Duration::from_hours(1), None);
         let backend = format!("sentinel:{PRIMARY}@{}", set.nodes().join(","));
-        passes(&backend, "redis", &["Fifo", "Any"]);
+        passes(&backend, "redis");
     }
 
     #[test]
     fn redis_cluster() {
         let set = RedisClusterSet::start(Duration::from_hours(1));
         let backend = format!("cluster:{}", set.nodes().join(","));
-        passes(&backend, "redis", &["Fifo", "Any"]);
+        passes(&backend, "redis");
     }
 
     /// Causes a fault while deductions run under locks. No update may be lost, and all possible deductions must be paid.
     fn loses_nothing(backend: &str, fault: impl FnOnce(&Race)) {
-        let race = Race::start(backend, &["--act", "race", "--think", "60ms"]);
+        let race = Race::start(backend, &["--think", "60ms"]);
         race.until_it_locks();
         fault(&race);
         let (code, report, said) = race.ended();

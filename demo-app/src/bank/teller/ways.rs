@@ -5,7 +5,8 @@ use std::time::Duration;
 use super::{Caller, Decide, Guards, LockUse, Receipt, Subject, Teller, as_ms, as_token, release};
 use crate::bank::problem::BankError;
 use crate::clock;
-use crate::pawl::{Lease, Pawl, Terms};
+use crate::locks::Locks;
+use crate::pawl::{Lease, Terms};
 
 /// The lease's time to live for a request with `X-Simulate-Delay`, unless `LOCK_TTL` says otherwise.
 const STOPPED_TTL: Duration = Duration::from_secs(1);
@@ -81,14 +82,14 @@ impl Teller {
     /// `sidecar`: acquire, work, release. The release is sent whatever the outcome of the work.
     pub(super) async fn under_a_lock(
         &self,
-        pawl: &Pawl,
+        Locks { pawl, terms, .. }: &Locks,
         subject: &Subject,
         delay: Duration,
         decide: &Decide,
     ) -> Result<Receipt, BankError> {
         let keys = subject.keys();
         let keys: Vec<&str> = keys.iter().map(String::as_str).collect();
-        let terms = self.terms_for(delay);
+        let terms = Self::terms_for(terms.clone(), delay);
         let lease = pawl.acquire_if_reachable(&keys, &terms).await?;
         let own: Vec<i64> = if self.fencing {
             lease
@@ -123,8 +124,7 @@ impl Teller {
 
     /// The terms of a lock. A delay simulates a process that is stopped after it has acquired its lock, so its lease is
     /// not renewed, unless `LOCK_RENEW` says otherwise.
-    fn terms_for(&self, delay: Duration) -> Terms {
-        let terms = self.terms.clone();
+    fn terms_for(terms: Terms, delay: Duration) -> Terms {
         if delay.is_zero() {
             return terms;
         }

@@ -6,9 +6,7 @@ use std::process::Command;
 use hyper::Method;
 use serde_json::json;
 
-use crate::bank::fake;
-use crate::fake_sidecar::Fault;
-use crate::support::{Bank, books, output, until};
+use crate::support::{Bank, books, output, sidecar, until};
 
 /// Opens a page in headless Chromium, returns the document after a short time, and saves a screenshot.
 async fn browse(url: &str, name: &str, dark: bool) -> (String, PathBuf) {
@@ -95,7 +93,7 @@ fn rows_of(dom: &str, id: &str) -> Vec<String> {
 async fn the_page_shows_lost_updates_and_lock_holders() {
     let dir = tempfile::tempdir().unwrap();
     let store = books(dir.path());
-    let (sidecar, _process) = fake(dir.path(), Fault::None).await;
+    let (sidecar, _process) = sidecar(dir.path()).await;
     let unlocked = ["--lock-mode", "none", "--think", "150ms"];
     let locked = [
         "--sidecar",
@@ -158,10 +156,9 @@ async fn the_page_shows_lost_updates_and_lock_holders() {
     );
     let locks = rows_of(&dom, "locks");
     assert_eq!(locks.len(), 1, "{locks:?}");
-    assert!(
-        locks[0].starts_with("account/locked till-3 3 "),
-        "{locks:?}"
-    );
+    let token = &c.get("/api/balance/locked").await.1["lastToken"];
+    let held = format!("account/locked till-3 {token} ");
+    assert!(locks[0].starts_with(&held), "{locks:?}");
     assert_eq!(text_of(&dom, "link"), "live");
     assert!(
         std::fs::metadata(&shot).unwrap().len() > 20_000,

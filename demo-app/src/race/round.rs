@@ -1,0 +1,218 @@
+//! One round: concurrent deductions of 100 from a balance of 1000, and the verdict on them.
+
+use std::fmt;
+use std::time::Duration;
+
+use futures::future::join_all;
+
+use super::banks::{Account, Outcome, Replica};
+use crate::bank::mode::LockMode;
+use crate::error::CommandError;
+use crate::units::millis;
+
+/// The initial balance of an account.
+pub(super) const BALANCE: i64 = 1000;
+/// The amount of a deduction.
+pub(super) const AMOUNT: i64 = 100;
+/// The number of deductions that the balance covers.
+const AFFORDABLE: usize = 10;
+
+/// The results of a round. `demo-app/README.md` describes the fields, as those of `race.json`.
+#[derive(Debug)]
+pub(super) struct Round {
+    pub(super) mode: LockMode,
+    pub(super) replicas: usize,
+    pub(super) operations: usize,
+    pub(super) applied: usize,
+    pub(super) declined: usize,
+    pub(super) fenced: usize,
+    pub(super) expected: i64,
+    pub(super) actual: i64,
+    pub(super) lost_updates: u32,
+    pub(super) p50_ms: f64,
+    pub(super) p99_ms: f64,
+    pub(super) p50_wait_ms: f64,
+    pub(super) max_wait_ms: f64,
+    /// The faults, one sentence each.
+    pub(super) faults: Vec<String>,
+}
+
+impl Round {
+    /// Opens the account `user`, and sends all deductions at the same instant, distributed over the replicas.
+    pub(super) async fn play(
+        replicas: &[Replica],
+        mode: LockMode,
+        operations: usize,
+        user: &str,
+    ) -> Result<Self, CommandError> {
+        replicas[0].open(user, BALANCE).await?;
+        // Opens each replica's connections, so that all deductions start under the same conditions.
+        for replica in replicas {
+            replica.account(user).await?;
+        }
+        let turns = replicas.iter().cycle().take(operations);
+        let deductions = join_all(turns.map(|replica| replica.deduct(user, AMOUNT))).await;
+        let account = replicas[0].account(user).await?;
+        Ok(Self::of(mode, replicas.len(), account, deductions))
+    }
+
+    fn of(
+        mode: LockMode,
+        replicas: usize,
+        account: Account,
+        deductions: Vec<(Outcome, Duration)>,
+    ) -> Self {
+        let (outcomes, took): (Vec<_>, Vec<_>) = deductions.into_iter().unzip();
+        let waited = |outcome: &Outcome| match outcome {
+            Outcome::Applied { waited, .. } => Some(*waited),
+            _ => None,
+        };
+        let waits: Vec<Duration> = outcomes.iter().filter_map(waited).collect();
+        let refused = |code: &str| {
+            let refusal = Outcome::Refused(code.to_owned());
+            outcomes.iter().filter(|o| **o == refusal).count()
+        };
+        Self {
+            mode,
+            replicas,
+            operations: outcomes.len(),
+            applied: waits.len(),
+            declined: refused("insufficient"),
+            fenced: refused("stale"),
+            expected: account.expected,
+            actual: account.balance,
+            lost_updates: account.lost_updates,
+            p50_ms: percentile(&took, 50),
+            p99_ms: percentile(&took, 99),
+            p50_wait_ms: percentile(&waits, 50),
+            max_wait_ms: percentile(&waits, 100),
+            faults: judge(mode, account, &outcomes),
+        }
+    }
+}
+
+/// The line of progress.
+impl fmt::Display for Round {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let (mode, replicas, operations) = (self.mode.name(), self.replicas, self.operations);
+        let (expected, actual, lost) = (self.expected, self.actual, self.lost_updates);
+        write!(
+            f,
+            "{mode:<10} {replicas:>2} replicas, {operations:>2} deductions: expected {expected:>5}, is {actual:>4}, {lost:>2} lost"
+        )
+    }
+}
+
+/// The faults of a round: a lock mode must keep the money, and the unlocked mode must lose some.
+fn judge(mode: LockMode, account: Account, outcomes: &[Outcome]) -> Vec<String> {
+    let (balance, expected, lost) = (account.balance, account.expected, account.lost_updates);
+    if mode == LockMode::None {
+        let fault = "no update was lost, so the race proves nothing; try a longer --think";
+        return Vec::from_iter((lost == 0).then(|| fault.to_owned()));
+    }
+    let (mut applied, mut unknown, mut holds, mut refusals) = (0, 0, Vec::new(), Vec::new());
+    for outcome in outcomes {
+        match outcome {
+            Outcome::Applied { held, .. } => {
+                applied += 1;
+                holds.extend(*held);
+            }
+            Outcome::Refused(code) => refusals.push(code),
+            Outcome::Unknown => unknown += 1,
+        }
+    }
+    holds.sort_unstable();
+    let overlaps = holds.windows(2).filter(|two| two[1].0 < two[0].1).count();
+    let (stored, possible) = (account.deductions, outcomes.len().min(AFFORDABLE));
+    let mut faults = Vec::new();
+    if lost > 0 || balance != expected {
+        faults.push(format!(
+            "{lost} updates were lost; the balance is {balance} and not {expected}"
+        ));
+    }
+    if expected < 0 {
+        faults.push(format!("{} was paid out of {BALANCE}", BALANCE - expected));
+    }
+    if overlaps > 0 {
+        faults.push(format!(
+            "{overlaps} times two replicas relied on the lock at once"
+        ));
+    }
+    if stored != applied && unknown == 0 {
+        faults.push(format!(
+            "{applied} deductions were acknowledged, but the store has {stored}"
+        ));
+    }
+    if applied + unknown < possible {
+        faults.push(format!(
+            "only {applied} of {possible} deductions were done; refused: {refusals:?}"
+        ));
+    }
+    faults
+}
+
+/// The percentile of `samples` by the nearest rank, in milliseconds; zero if there are none.
+fn percentile(samples: &[Duration], percent: usize) -> f64 {
+    let mut sorted = samples.to_vec();
+    sorted.sort_unstable();
+    let index = (sorted.len() * percent).div_ceil(100).saturating_sub(1);
+    millis(sorted.get(index).copied().unwrap_or_default())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn account(balance: i64, expected: i64, deductions: usize, lost_updates: u32) -> Account {
+        Account {
+            balance,
+            expected,
+            deductions,
+            lost_updates,
+        }
+    }
+
+    fn held(from: u64, until: u64) -> Outcome {
+        let instant = |micros: u64| serde_json::from_value(micros.into()).unwrap();
+        Outcome::Applied {
+            waited: Duration::ZERO,
+            held: Some((instant(from), instant(until))),
+        }
+    }
+
+    #[test]
+    fn each_fault_of_a_lock_mode_is_reported() {
+        let judged = |account, second: Outcome| {
+            judge(LockMode::Sidecar, account, &[second, held(10, 20)]).join("; ")
+        };
+        assert_eq!(judged(account(800, 800, 2, 0), held(20, 30)), "");
+        assert_eq!(judged(account(800, 800, 2, 0), Outcome::Unknown), "");
+        let stale = Outcome::Refused("stale".to_owned());
+        for (account, second, fault) in [
+            (account(900, 800, 2, 1), held(20, 30), "1 updates were lost"),
+            (account(900, 800, 2, 0), held(20, 30), "900 and not 800"),
+            (account(-100, -100, 2, 0), held(20, 30), "1100 was paid out"),
+            (account(800, 800, 2, 0), held(19, 30), "the lock at once"),
+            (account(900, 900, 1, 0), held(20, 30), "the store has 1"),
+            (account(900, 900, 1, 0), stale, "only 1 of 2"),
+        ] {
+            let faults = judged(account, second);
+            assert!(faults.contains(fault), "{fault}: {faults}");
+        }
+    }
+
+    #[test]
+    fn the_unlocked_mode_must_lose_something() {
+        let judged = |account| judge(LockMode::None, account, &[]).join("; ");
+        assert_eq!(judged(account(900, 800, 2, 1)), "");
+        assert!(judged(account(800, 800, 2, 0)).contains("proves nothing"));
+    }
+
+    #[test]
+    fn percentiles_are_samples() {
+        let samples: Vec<_> = (1..=100).rev().map(Duration::from_millis).collect();
+        let found = [50, 99, 100].map(|percent| percentile(&samples, percent).to_string());
+        assert_eq!(found, ["50", "99", "100"]);
+        assert_eq!(percentile(&[], 50).to_string(), "0");
+    }
+}
