@@ -10,15 +10,16 @@ use std::time::Duration;
 use clap::Args;
 use futures::StreamExt;
 use hdrhistogram::Histogram;
+use hyper::Method;
 use serde_json::{Value, json};
 use tokio_util::sync::CancellationToken;
 
 use crate::bank::limits::MAX_AMOUNT;
 use crate::clock;
 use crate::error::{CommandError, failed, usage};
+use crate::http::{Client, HttpError};
 use crate::patience::patiently;
 use crate::units::{millis, parse_duration};
-use crate::wire::{Client, WireError};
 
 /// Timeout of an operation.
 const ANSWER: Duration = Duration::from_secs(30);
@@ -145,7 +146,7 @@ async fn open_accounts(
     let balance = (i64::from(planned) * options.amount).min(MAX_AMOUNT);
     for user in &users {
         let body = json!({"userId": user, "balance": balance});
-        let open = async || client.post("/api/balance/init", &body, &[], ANSWER).await;
+        let open = async || client.post("/api/balance/init", &body, ANSWER).await;
         let answer = patiently(options.patience, |_| true, open).await;
         let answer = answer.map_err(failed("the bank cannot be reached"))?;
         if !answer.status().is_success() {
@@ -162,16 +163,18 @@ async fn open_accounts(
 /// One deduction. The error is the problem's code, or that there was no answer.
 async fn operation(options: &Options, client: &Client, user: &str) -> Result<(), String> {
     let body = json!({"userId": user, "amount": options.amount});
-    let close = options.reconnect.then_some(("connection", "close"));
-    let answer = client.post("/api/deduct", &body, close.as_slice(), ANSWER);
-    match answer.await {
+    let mut head = client.request(Method::POST, "/api/deduct");
+    if options.reconnect {
+        head = head.header("connection", "close");
+    }
+    match client.send(head, &body, ANSWER).await {
         Ok(answer) if answer.status().is_success() => Ok(()),
         Ok(answer) => {
             let problem: Value = serde_json::from_slice(answer.body()).unwrap_or_default();
             let code = problem["code"].as_str().unwrap_or("unknown");
             Err(format!("{} {code}", answer.status().as_u16()))
         }
-        Err(WireError::Connect { .. }) => Err("cannot connect".to_owned()),
+        Err(HttpError::Connect(..)) => Err("cannot connect".to_owned()),
         Err(_) => Err("no answer".to_owned()),
     }
 }

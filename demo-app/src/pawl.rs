@@ -20,14 +20,12 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use bytes::Bytes;
-use http_body_util::Full;
-use hyper::{Method, Request};
+use hyper::{Method, StatusCode, http::request::Builder};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::{Value, json};
 
 use crate::clock;
-use crate::wire::{self, Client, WireError};
+use crate::http::{Client, HttpError};
 
 mod error;
 mod lease;
@@ -62,7 +60,7 @@ pub struct Pawl {
 
 impl Pawl {
     /// A client of the sidecar at `address` (`http://HOST:PORT` or `unix:/PATH`) for `policy`.
-    pub fn new(address: &str, policy: &str) -> Result<Self, WireError> {
+    pub fn new(address: &str, policy: &str) -> Result<Self, HttpError> {
         let sidecar = Client::new(address)?;
         Ok(Self {
             sidecar,
@@ -135,12 +133,6 @@ impl Pawl {
         Ok(())
     }
 
-    /// The sidecar's state of a lease: `held` or `uncertain`, or the error that it was lost.
-    pub async fn state(&self, lease: &Lease) -> Result<String, PawlError> {
-        let answer = self.get(&format!("/v1/leases/{}", lease.id)).await?;
-        Ok(answer["state"].as_str().unwrap_or("unknown").to_owned())
-    }
-
     /// Releases a lease. [`PawlError::Lost`] means that it had been lost before: another holder may have had the lock
     /// while this one still worked. The call is repeated if there is no answer.
     pub async fn release(&self, lease: &Lease) -> Result<(), PawlError> {
@@ -150,13 +142,9 @@ impl Pawl {
         let once = format!("{:032x}", rand::random::<u128>());
         let mut tries = 0;
         loop {
-            let request = self.request(
-                Method::DELETE,
-                &path,
-                &Value::Null,
-                &[("idempotency-key", &once)],
-            );
-            match self.sidecar.send(request, ANSWER).await {
+            let head = self.request(Method::DELETE, &path);
+            let head = head.header("idempotency-key", &once);
+            match self.sidecar.send(head, &Value::Null, ANSWER).await {
                 Ok(answer) => return error::check(&answer).map(drop),
                 Err(e) if tries == 2 => return Err(e.into()),
                 Err(_) => tries += 1,
@@ -166,10 +154,15 @@ impl Pawl {
 
     /// Acquires a key and holds it while the returned stream exists. The stream reports the state of the lock.
     pub async fn stream(&self, key: &str, terms: &Terms) -> Result<Stream, PawlError> {
-        let accept = [("accept", "text/event-stream")];
-        let request = self.request(Method::POST, &self.path(key), &terms.body(None), &accept);
+        let head = self.request(Method::POST, &self.path(key));
+        let head = head.header("accept", "text/event-stream");
         let limit = ANSWER + terms.wait.unwrap_or_default();
-        Stream::of(self.sidecar.open(request, limit).await?).await
+        let answer = self.sidecar.open(head, &terms.body(None), limit).await?;
+        if answer.status() == StatusCode::OK {
+            return Ok(Stream::new(answer.into_body()));
+        }
+        error::check(&self.sidecar.read(answer).await?)?;
+        Err(PawlError::Strange("a success without a stream"))
     }
 
     /// The holder of `key`, since when it has held it, and the number of waiters.
@@ -187,11 +180,7 @@ impl Pawl {
     }
 
     fn path(&self, key: &str) -> String {
-        format!(
-            "/v1/locks/{}/{}",
-            self.policy,
-            utf8_percent_encode(key, NOT_IN_KEY)
-        )
+        format!("{}/{}", self.list(), utf8_percent_encode(key, NOT_IN_KEY))
     }
 
     async fn get(&self, path: &str) -> Result<Value, PawlError> {
@@ -206,33 +195,16 @@ impl Pawl {
         body: &Value,
         wait: Duration,
     ) -> Result<Value, PawlError> {
-        let answer = self
-            .sidecar
-            .send(self.request(method, path, body, &[]), wait + ANSWER)
-            .await?;
-        error::check(&answer)
+        let head = self.request(method, path);
+        error::check(&self.sidecar.send(head, body, wait + ANSWER).await?)
     }
 
-    /// A request with a JSON body (none if null) and the pod's token, if there is one.
-    fn request(
-        &self,
-        method: Method,
-        path: &str,
-        body: &Value,
-        headers: &[(&'static str, &str)],
-    ) -> Request<Full<Bytes>> {
-        let body = if body.is_null() {
-            Bytes::new()
-        } else {
-            wire::json(body)
-        };
-        let token = self
-            .token_file
-            .as_ref()
-            .and_then(|file| std::fs::read_to_string(file).ok());
-        let bearer = token.map(|token| format!("Bearer {}", token.trim_end()));
-        let bearer = bearer.iter().map(|value| ("authorization", value.as_str()));
-        let headers: Vec<_> = headers.iter().copied().chain(bearer).collect();
-        wire::request(method, path, &body, &headers)
+    /// The head of a request, with the pod's token if there is one.
+    fn request(&self, method: Method, path: &str) -> Builder {
+        let head = self.sidecar.request(method, path);
+        match self.token_file.as_ref().map(std::fs::read_to_string) {
+            Some(Ok(token)) => head.header("authorization", format!("Bearer {}", token.trim_end())),
+            _ => head,
+        }
     }
 }

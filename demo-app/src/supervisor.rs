@@ -17,7 +17,7 @@ use tokio_util::task::TaskTracker;
 
 use crate::clock;
 use crate::error::{CommandError, failed};
-use crate::wire::Client;
+use crate::http::Client;
 
 pub mod child;
 pub mod ports;

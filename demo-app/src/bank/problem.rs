@@ -182,7 +182,7 @@ impl BankError {
             }
             _ => {}
         }
-        let text = [&crate::wire::json(&body)[..], b"\n"].concat();
+        let text = format!("{body}\n");
         *response.body_mut() = Full::new(text.into());
         response
     }

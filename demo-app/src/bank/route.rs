@@ -146,7 +146,7 @@ fn ok(value: &impl Serialize) -> Response<Full<Bytes>> {
 
 fn json_of(status: StatusCode, value: &impl Serialize) -> Response<Full<Bytes>> {
     // With a newline, so that a terminal shows answers on separate lines.
-    let text = [&crate::wire::json(value)[..], b"\n"].concat();
+    let text = serde_json::to_string(value).unwrap_or_default() + "\n";
     let mut response = typed("application/json", text.into());
     *response.status_mut() = status;
     response

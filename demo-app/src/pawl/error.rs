@@ -6,7 +6,7 @@ use bytes::Bytes;
 use hyper::{Response, StatusCode};
 use serde_json::Value;
 
-use crate::wire::WireError;
+use crate::http::HttpError;
 
 /// The reason why a lock was not acquired, or was lost.
 #[derive(Debug, thiserror::Error)]
@@ -22,8 +22,6 @@ pub enum PawlError {
     /// 429 or 503: a limit is reached, the sidecar is draining, or the backend does not answer.
     #[error("{detail}")]
     Unavailable {
-        /// The problem's stable code.
-        code: String,
         /// The sidecar's explanation.
         detail: String,
         /// The earliest useful time to retry.
@@ -45,25 +43,13 @@ pub enum PawlError {
     },
     /// No answer. The client must assume that nothing was granted.
     #[error(transparent)]
-    Unknown(#[from] WireError),
+    Unknown(#[from] HttpError),
     /// An answer that does not conform to the API. It is not a grant.
     #[error("the sidecar's answer makes no sense: {0}")]
     Strange(&'static str),
 }
 
 impl PawlError {
-    /// The category, for a metric's label.
-    pub fn category(&self) -> &'static str {
-        match self {
-            Self::Held { .. } => "held",
-            Self::Unavailable { .. } => "unavailable",
-            Self::Lost { .. } => "lost",
-            Self::Refused { .. } => "refused",
-            Self::Unknown(_) => "unknown",
-            Self::Strange(_) => "strange",
-        }
-    }
-
     /// The error in a problem: the data of a stream's event `failed`.
     pub fn of(body: &Value) -> Self {
         let status = body["status"].as_u64().and_then(|s| u16::try_from(s).ok());
@@ -98,7 +84,7 @@ pub(super) fn check(answer: &Response<Bytes>) -> Result<Value, PawlError> {
 }
 
 /// Parses an RFC 9457 problem.
-pub(super) fn problem(status: StatusCode, body: &Value) -> PawlError {
+fn problem(status: StatusCode, body: &Value) -> PawlError {
     let text = |name: &str| body[name].as_str().map(str::to_owned);
     let detail = text("detail")
         .or(text("title"))
@@ -111,7 +97,6 @@ pub(super) fn problem(status: StatusCode, body: &Value) -> PawlError {
             retry_after,
         },
         StatusCode::TOO_MANY_REQUESTS | StatusCode::SERVICE_UNAVAILABLE => PawlError::Unavailable {
-            code: text("code").unwrap_or_default(),
             detail,
             retry_after,
         },

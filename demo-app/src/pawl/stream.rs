@@ -1,11 +1,8 @@
 //! A lock that is bound to its connection, and the events of its life (`text/event-stream`).
 
-use hyper::StatusCode;
+use http_body_util::BodyExt;
+use hyper::body::Incoming;
 use serde_json::Value;
-
-use super::PawlError;
-use super::error::problem;
-use crate::wire;
 
 /// Maximum length of an event, in bytes.
 const EVENT_LIMIT: usize = 64 << 10;
@@ -22,74 +19,31 @@ pub struct Event {
 /// A place in the queue, and then the lock. Dropping it gives up either.
 #[derive(Debug)]
 pub struct Stream {
-    answer: wire::Stream,
+    body: Incoming,
     unread: Vec<u8>,
 }
 
 impl Stream {
-    /// Uses the answer to an acquire. A refusal becomes an error.
-    pub(super) async fn of(mut answer: wire::Stream) -> Result<Self, PawlError> {
-        if answer.status() == StatusCode::OK {
-            return Ok(Self {
-                answer,
-                unread: Vec::new(),
-            });
-        }
-        let mut body = Vec::new();
-        while let Some(bytes) = answer.next().await {
-            body.extend_from_slice(&bytes);
-            if body.len() > EVENT_LIMIT {
-                break;
-            }
-        }
-        Err(problem(
-            answer.status(),
-            &serde_json::from_slice(&body).unwrap_or_default(),
-        ))
+    pub(super) fn new(body: Incoming) -> Self {
+        let unread = Vec::new();
+        Self { body, unread }
     }
 
     /// The next event; `None` if the stream has ended, which also ends the lock. Cancel safe.
     pub async fn next(&mut self) -> Option<Event> {
         loop {
-            while let Some((whole, rest)) = split_event(&self.unread) {
-                let event = parse(&self.unread[..whole]);
-                self.unread.drain(..rest);
-                if event.is_some() {
-                    return event;
+            // An empty line ends an event.
+            while let Some(end) = self.unread.windows(2).position(|two| two == b"\n\n") {
+                if let Some(event) = parse(self.unread.drain(..end + 2).as_slice()) {
+                    return Some(event);
                 }
             }
             if self.unread.len() > EVENT_LIMIT {
                 return None;
             }
-            let bytes = self.answer.next().await?;
-            self.unread.extend_from_slice(&bytes);
+            let frame = self.body.frame().await?.ok()?;
+            self.unread.extend(frame.into_data().unwrap_or_default());
         }
-    }
-
-    /// Waits for the grant and returns its data; `None` if the stream ended without one.
-    pub async fn granted(&mut self) -> Option<Value> {
-        loop {
-            let event = self.next().await?;
-            match event.name.as_str() {
-                "granted" => return Some(event.data),
-                "lost" => return None,
-                _ => {}
-            }
-        }
-    }
-}
-
-/// The end of the first event and the start of the next one. An empty line separates events.
-fn split_event(bytes: &[u8]) -> Option<(usize, usize)> {
-    let at = |gap: &[u8]| {
-        bytes
-            .windows(gap.len())
-            .position(|w| w == gap)
-            .map(|i| (i, i + gap.len()))
-    };
-    match (at(b"\n\n"), at(b"\r\n\r\n")) {
-        (Some(a), Some(b)) => Some(a.min(b)),
-        (a, b) => a.or(b),
     }
 }
 
@@ -111,14 +65,6 @@ fn parse(bytes: &[u8]) -> Option<Event> {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn an_empty_line_separates_events() {
-        let bytes = b"event: queued\ndata: {\"position\":2}\n\nevent:gran";
-        assert_eq!(split_event(bytes), Some((34, 36)));
-        assert_eq!(split_event(b"event: queued\n"), None);
-        assert_eq!(split_event(b"a\r\n\r\nb"), Some((1, 5)));
-    }
 
     #[test]
     fn an_event_has_a_name_and_data() {

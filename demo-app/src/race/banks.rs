@@ -12,9 +12,9 @@ use super::stage::{POLICY, Stage};
 use crate::bank::mode::LockMode;
 use crate::clock::{self, Instant};
 use crate::error::{CommandError, failed};
+use crate::http::{Client, HttpError};
 use crate::supervisor::{Program, Supervisor, ports::free_address};
 use crate::units::format_duration;
-use crate::wire::{Client, WireError};
 
 /// Timeout for an answer.
 const ANSWER: Duration = Duration::from_secs(90);
@@ -105,7 +105,7 @@ impl Replica {
     /// Opens an account, or resets it.
     pub(super) async fn open(&self, user: &str, balance: i64) -> Result<Account, CommandError> {
         let body = json!({"userId": user, "balance": balance});
-        account_in(self.0.post("/api/balance/init", &body, &[], ANSWER).await)
+        account_in(self.0.post("/api/balance/init", &body, ANSWER).await)
     }
 
     /// Reads an account.
@@ -118,7 +118,7 @@ impl Replica {
     pub(super) async fn deduct(&self, user: &str, amount: i64) -> (Outcome, Duration) {
         let (began, request) = (clock::now(), json!({"userId": user, "amount": amount}));
         loop {
-            let Ok(answer) = self.0.post("/api/deduct", &request, &[], ANSWER).await else {
+            let Ok(answer) = self.0.post("/api/deduct", &request, ANSWER).await else {
                 return (Outcome::Unknown, began.elapsed());
             };
             let body: Value = serde_json::from_slice(answer.body()).unwrap_or_default();
@@ -148,7 +148,7 @@ impl Outcome {
     }
 }
 
-fn account_in(answer: Result<Response<Bytes>, WireError>) -> Result<Account, CommandError> {
+fn account_in(answer: Result<Response<Bytes>, HttpError>) -> Result<Account, CommandError> {
     let body = answer.map_err(failed("a bank did not answer"))?.into_body();
     let account = serde_json::from_slice(&body).map_err(|_| String::from_utf8_lossy(&body));
     account.map_err(failed("a bank did not answer with an account"))

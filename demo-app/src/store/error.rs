@@ -1,5 +1,7 @@
 //! Errors of a store.
 
+use crate::http::root_cause;
+
 /// The reason why the store could not be read or written. Nothing was written, except possibly with
 /// [`StoreError::Unconfirmed`].
 #[derive(Debug, thiserror::Error)]
@@ -72,16 +74,7 @@ impl From<tokio_postgres::Error> for StoreError {
                 }
                 code => Self::Postgres(format!("{} ({code})", db.message())),
             },
-            None => Self::Unreachable(cause_of(&e)),
+            None => Self::Unreachable(root_cause(&e)),
         }
     }
-}
-
-/// The innermost cause, which describes the fault; the outer ones only describe the operation.
-fn cause_of(e: &dyn std::error::Error) -> String {
-    let mut cause = e;
-    while let Some(inner) = cause.source() {
-        cause = inner;
-    }
-    cause.to_string()
 }

@@ -9,7 +9,7 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::{TcpListener, UnixListener};
 use tokio::task::JoinSet;
 
-use crate::support::Bank;
+use crate::support::{Bank, sidecar, until};
 
 /// A server that returns the next answer on each connection, after `delay`, and closes it. It returns the requests.
 struct Script {
@@ -267,7 +267,7 @@ async fn a_stream_reports_the_state_of_the_lock() {
             data: json!({"position": 2})
         }
     );
-    assert_eq!(stream.granted().await.unwrap()["fencingToken"], 7);
+    assert_eq!(stream.next().await.unwrap().data["fencingToken"], 7);
     assert_eq!(stream.next().await.unwrap().name, "lost");
     assert_eq!(stream.next().await, None);
     let refused = pawl
@@ -278,6 +278,33 @@ async fn a_stream_reports_the_state_of_the_lock() {
         matches!(&refused, PawlError::Held { holder, .. } if holder == "till 2"),
         "{refused:?}"
     );
+}
+
+/// The sidecar keeps a place and a stream's lock as long as their connection.
+#[tokio::test]
+async fn cancelling_an_acquire_or_dropping_a_stream_frees_the_key() {
+    let dir = tempfile::tempdir().unwrap();
+    let (address, _process) = sidecar(dir.path()).await;
+    let pawl = Pawl::new(&address, "accounts").unwrap();
+    let terms = Terms {
+        wait: Some(Duration::from_mins(1)),
+        ..Terms::default()
+    };
+    let state = async |field: &str| pawl.holder(KEY[0]).await.unwrap()[field].take();
+    let mut stream = pawl.stream(KEY[0], &terms).await.unwrap();
+    assert_eq!(stream.next().await.unwrap().name, "granted");
+    tokio::select! {
+        lease = pawl.acquire(KEY, &terms) => panic!("the key is held: {lease:?}"),
+        () = until("it waits", async || state("waiters").await == 1) => {}
+    }
+    let cancelled = clock::now();
+    until("its place is gone", async || state("waiters").await == 0).await;
+    assert!(
+        cancelled.elapsed() < Duration::from_secs(30),
+        "it timed out"
+    );
+    drop(stream);
+    until("the key is free", async || state("held").await == false).await;
 }
 
 #[tokio::test]

@@ -5,7 +5,7 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
-use pawl_demo::wire::Client;
+use pawl_demo::http::Client;
 use rustix::process::Signal;
 use serde_json::{Value, json};
 

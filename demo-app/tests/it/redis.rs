@@ -3,7 +3,7 @@
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use pawl_demo::wire::Client;
+use pawl_demo::http::Client;
 use rustix::process::Signal;
 use serde_json::json;
 

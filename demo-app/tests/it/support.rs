@@ -5,10 +5,12 @@ use std::process::{Child, Command, Output, Stdio};
 use std::time::Duration;
 
 use bytes::Bytes;
-use hyper::{Method, Response};
+use hyper::{Method, Request, Response};
+use hyper_util::client::legacy;
+use hyper_util::rt::TokioExecutor;
 use pawl_demo::clock;
+use pawl_demo::http::Client;
 use pawl_demo::supervisor::ports::free_address;
-use pawl_demo::wire::{Client, request};
 use serde_json::Value;
 
 pub(crate) const LIMIT: Duration = Duration::from_mins(1);
@@ -222,13 +224,16 @@ impl Bank {
         body: &str,
         headers: &[(&'static str, &str)],
     ) -> Response<Bytes> {
-        let request = request(
-            method,
-            path,
-            &Bytes::copy_from_slice(body.as_bytes()),
-            headers,
-        );
-        self.client.send(request, LIMIT).await.unwrap()
+        // Without the demo's client, which sends only valid JSON.
+        let uri = format!("{}{path}", self.url);
+        let mut head = Request::builder().method(method).uri(uri);
+        for (name, value) in headers {
+            head = head.header(*name, *value);
+        }
+        let client = legacy::Client::builder(TokioExecutor::new()).build_http();
+        let answer = client.request(head.body(body.to_owned()).unwrap());
+        let answer = tokio::time::timeout(LIMIT, answer).await.unwrap().unwrap();
+        self.client.read(answer).await.unwrap()
     }
 
     pub(crate) async fn text(&self, path: &str) -> String {
