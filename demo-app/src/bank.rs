@@ -1,46 +1,58 @@
 //! The bank: a service that reads a balance, waits, and writes.
 //!
-//! [`route`] passes a request to a verb in [`api`], which calls [`teller`] to read, wait and write in one of four lock
-//! modes. Only [`problem`] maps errors to HTTP statuses.
+//! [`route`] passes a request to a verb in [`api`], which makes an [`operation`] of it. [`execute`] reads, waits and
+//! writes in one of four lock modes. Only [`problem`] maps errors to HTTP statuses.
 
-use std::sync::Arc;
+use std::collections::BTreeMap;
+use std::sync::{Arc, atomic::AtomicU64};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 
-use crate::error::{CommandError, failed};
+use crate::error::{CommandError, failed, usage};
+use crate::locks::Locks;
 use crate::patience::patiently;
-use crate::store;
+use crate::store::{Store, StoreError};
 
-pub mod api;
-pub mod checks;
+mod api;
+mod execute;
 mod fields;
 pub mod limits;
-pub mod metrics;
+mod metrics;
 pub mod mode;
-pub mod options;
+mod operation;
+mod options;
 mod page;
-pub mod problem;
-pub mod report;
+mod problem;
+mod report;
 mod response;
-pub mod route;
-pub mod server;
-pub mod teller;
+mod route;
+mod server;
 
 use mode::LockMode;
 pub use options::Options;
-use teller::Teller;
 
-/// The state that all requests share.
-#[derive(Debug)]
-pub struct Bank {
-    /// Reads, waits and writes.
-    pub teller: Teller,
-    /// The metrics.
-    pub metrics: metrics::Metrics,
-    /// The URL of this replica that the page shows.
-    pub url: String,
+/// One replica: the state that all its requests share.
+struct Bank {
+    store: Store,
+    mode: LockMode,
+    /// Whether writes carry fencing tokens.
+    fencing: bool,
+    /// The sidecar, in the lock mode `sidecar`.
+    locks: Option<Locks>,
+    /// The time between the check and the write.
+    think: Duration,
+    /// How long `optimistic` retries.
+    patience: Duration,
+    /// Its name, and its URL for the page.
+    replica: String,
+    url: String,
+    /// The number of requests that `X-Simulate-Delay` is delaying.
+    delayed: AtomicU64,
+    /// The number of deductions by result, which is `applied` or a problem's code.
+    deductions: Mutex<BTreeMap<&'static str, u64>>,
 }
 
 /// Runs a bank until `stop`, and then until all pending requests are answered.
@@ -50,18 +62,18 @@ pub async fn run(options: &Options, stop: &CancellationToken) -> Result<(), Comm
     };
     let (bank, listener) = opened?;
     tracing::info!(
-        replica = bank.teller.replica,
+        replica = bank.replica,
         url = bank.url,
-        mode = bank.teller.mode.name(),
-        fencing = bank.teller.fencing,
+        mode = bank.mode.name(),
+        fencing = bank.fencing,
         "the bank is open"
     );
     tokio::join!(
-        server::serve(listener, bank.clone(), stop.clone()),
-        report::keep_announcing(bank.clone(), stop.clone()),
+        server::serve(listener, &bank, stop),
+        report::keep_announcing(&bank, stop),
     );
     // Only now, because pending requests need the sidecar to release their locks.
-    if let Some(locks) = &bank.teller.locks {
+    if let Some(locks) = &bank.locks {
         locks.close().await;
     }
     tracing::info!("the bank is closed");
@@ -85,14 +97,16 @@ async fn open(options: &Options) -> Result<(Arc<Bank>, TcpListener), CommandErro
         LockMode::Sidecar => Some(options.locks.open(&replica).await?),
         _ => None,
     };
-    let is_away = |error: &store::StoreError| matches!(error, store::StoreError::Unreachable(_));
-    let open = async || store::open(&options.store, &store_options).await;
+    let is_away = |error: &StoreError| matches!(error, StoreError::Unreachable(_));
+    let open = async || Store::open(&options.store, &store_options).await;
     let store = patiently(options.store_patience, is_away, open).await;
-    let store = store.map_err(|error| match error.category() {
-        "config" => CommandError::Usage(error.to_string()),
+    let store = store.map_err(|error| match error {
+        StoreError::Url => usage("--store")(error),
+        StoreError::CaFile(_) => usage("--store-ca")(error),
         _ => CommandError::Failed(error.to_string()),
     })?;
-    let teller = Teller {
+    let advertised = options.advertise.clone();
+    let bank = Bank {
         store,
         mode,
         fencing: options.fencing(),
@@ -100,13 +114,9 @@ async fn open(options: &Options) -> Result<(Arc<Bank>, TcpListener), CommandErro
         think: options.think,
         patience: options.locks.lock_wait.max(Duration::from_secs(1)),
         replica,
-        delayed: 0.into(),
-    };
-    let advertised = options.advertise.clone();
-    let bank = Bank {
-        teller,
-        metrics: metrics::Metrics::new(),
         url: advertised.unwrap_or_else(|| format!("http://{address}")),
+        delayed: 0.into(),
+        deductions: Mutex::default(),
     };
     Ok((Arc::new(bank), listener))
 }

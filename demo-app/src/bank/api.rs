@@ -1,6 +1,107 @@
-//! The verbs of the bank's API, one file each.
+//! The verbs of the bank's API: accounts, payments and orders.
 
-pub(super) mod balance;
-pub(super) mod deduct;
-pub(super) mod orders;
-pub(super) mod payment;
+use serde_json::{Value, json};
+
+use super::execute::Receipt;
+use super::fields::{Fields, check_name};
+use super::operation::{COMPLETED, Caller, Operation, PAID};
+use super::{Bank, problem::BankError};
+use crate::store::{AMOUNT, Account, BALANCE, Order, Row};
+
+/// Opens an account, or resets an existing one. `amount` and `balance` have the same meaning.
+pub(super) async fn open_account(bank: &Bank, body: &Fields) -> Result<Value, BankError> {
+    body.allow(&["userId", "amount", "balance"])?;
+    let balance = match (body.units("amount", 0)?, body.units("balance", 0)?) {
+        (Some(_), Some(_)) => {
+            let text = "write either amount or balance: they are the same";
+            return Err(BankError::Invalid(text.to_owned()));
+        }
+        (amount, balance) => amount.or(balance).unwrap_or(BALANCE),
+    };
+    let account = bank.store.open_account(&body.user()?, balance).await?;
+    Ok(view(&account))
+}
+
+pub(super) async fn account(bank: &Bank, user_id: &str) -> Result<Value, BankError> {
+    let row = Row::Account(check_name("userId", user_id)?);
+    let account = bank.store.read(&[row]).await?.account;
+    Ok(view(&account.unwrap_or_else(|| Account::new(user_id))))
+}
+
+/// An account as the API shows it.
+pub(super) fn view(account: &Account) -> Value {
+    json!({
+        "userId": account.user_id,
+        "initial": account.initial,
+        "balance": account.balance,
+        "expected": account.expected(),
+        "deductions": account.applied,
+        "lostUpdates": account.lost_updates(),
+        "lastToken": account.last_token,
+    })
+}
+
+/// Withdraws an amount if the balance covers it.
+pub(super) async fn deduct(
+    bank: &Bank,
+    body: &Fields,
+    caller: Caller,
+) -> Result<Receipt, BankError> {
+    body.allow(&["userId", "amount"])?;
+    pay(bank, body, caller).await
+}
+
+/// Withdraws an amount, or the price of a pending order. An order and its account are locked and written together.
+pub(super) async fn pay(bank: &Bank, body: &Fields, caller: Caller) -> Result<Receipt, BankError> {
+    body.allow(&["userId", "amount", "orderId"])?;
+    let mut rows = vec![Row::Account(body.user()?)];
+    rows.extend(body.name("orderId")?.map(Row::Order));
+    let operation = Operation {
+        rows,
+        amount: body.units("amount", 1)?,
+        status: PAID,
+        caller,
+    };
+    let outcome = bank.execute(&operation).await;
+    let result = outcome.as_ref().map_or_else(BankError::code, |_| "applied");
+    *bank.deductions.lock().entry(result).or_default() += 1;
+    outcome
+}
+
+pub(super) async fn order(bank: &Bank, id: &str) -> Result<Value, BankError> {
+    let row = Row::Order(check_name("the order's name", id)?);
+    let order = bank.store.read(&[row]).await?.order;
+    Ok(json!(order.unwrap_or_else(|| Order::new(id))))
+}
+
+pub(super) async fn create_order(
+    bank: &Bank,
+    id: &str,
+    body: &Fields,
+    caller: Caller,
+) -> Result<Value, BankError> {
+    body.allow(&["userId", "amount"])?;
+    let new = Order {
+        user_id: body.user()?,
+        amount: body.units("amount", 1)?.unwrap_or(AMOUNT),
+        ..Order::new(&check_name("the order's name", id)?)
+    };
+    bank.create(new, caller).await?;
+    order(bank, id).await
+}
+
+pub(super) async fn change_order(
+    bank: &Bank,
+    id: &str,
+    body: &Fields,
+    caller: Caller,
+) -> Result<Receipt, BankError> {
+    body.allow(&["status"])?;
+    let operation = Operation {
+        rows: vec![Row::Order(check_name("the order's name", id)?)],
+        amount: None,
+        status: body.status()?.unwrap_or(COMPLETED),
+        caller,
+    };
+    bank.execute(&operation).await
+}

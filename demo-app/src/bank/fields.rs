@@ -1,170 +1,153 @@
-//! The fields of a request's body. A body is parsed as a JSON object whatever its media type; an empty one is `{}`.
+//! The fields of a request's body. A body is parsed as a JSON object whatever its media type, because `curl -d` declares
+//! a form. An empty body is `{}`, and `null` is the same as an absent field.
 //!
 //! Each error names the field and the valid values.
 
 use std::fmt;
 
-use serde::de::{Deserialize, Deserializer, MapAccess, Visitor};
-use serde_json::Value;
+use serde::de::{Deserializer, Error, MapAccess, Visitor};
+use serde_json::{Map, Value};
 
-use super::checks::{check_amount, check_name};
+use super::limits::MAX_AMOUNT;
+use super::operation::{STATUSES, Status};
 use super::problem::BankError;
+use crate::store::USER;
 
-/// The default account, and the default owner of an order.
-pub(super) const USER: &str = "1";
-
-/// The fields of a body that have not been read yet.
 #[derive(Debug, Default)]
-pub(super) struct Fields(Vec<(String, Value)>);
+pub(super) struct Fields(Map<String, Value>);
 
 impl Fields {
-    /// Parses a body that may have the fields `known`.
-    pub(super) fn read(body: &[u8], known: &[&str]) -> Result<Self, BankError> {
+    pub(super) fn parse(body: &[u8]) -> Result<Self, BankError> {
         if body.trim_ascii().is_empty() {
             return Ok(Self::default());
         }
-        let fields: Self = serde_json::from_slice(body).map_err(|e| match e.classify() {
-            serde_json::error::Category::Data => BankError::Invalid(e.to_string()),
-            _ => BankError::Malformed(format!("the body is not JSON: {e}")),
-        })?;
-        for (at, (name, _)) in fields.0.iter().enumerate() {
-            if !known.contains(&name.as_str()) {
-                let name: String = name.chars().take(40).collect();
-                let text = format!(
-                    "`{name}` is not a field of this request; write {}",
-                    known.join(", ")
-                );
-                return Err(BankError::Invalid(text));
-            }
-            if fields.0[..at].iter().any(|(other, _)| other == name) {
-                return Err(BankError::Invalid(format!("{name}: write it once")));
-            }
-        }
-        Ok(fields)
+        let mut json = serde_json::Deserializer::from_slice(body);
+        let fields = json.deserialize_map(Self::default());
+        let fields = fields.and_then(|fields| json.end().map(|()| fields));
+        fields.map_err(|error| match error.classify() {
+            serde_json::error::Category::Data => BankError::Invalid(error.to_string()),
+            _ => BankError::Malformed(format!("the body is not JSON: {error}")),
+        })
     }
 
-    /// Removes a field and returns its value. `null` means the same as an absent field.
-    fn take(&mut self, name: &str) -> Option<Value> {
-        let at = self.0.iter().position(|(n, _)| n == name)?;
-        Some(self.0.swap_remove(at).1).filter(|value| !value.is_null())
+    /// Refuses all fields except `known`.
+    pub(super) fn allow(&self, known: &[&str]) -> Result<(), BankError> {
+        match self.0.keys().find(|name| !known.contains(&name.as_str())) {
+            Some(name) => Err(BankError::Invalid(format!(
+                "`{name:.40}` is not a field of this request; write {}",
+                known.join(", ")
+            ))),
+            None => Ok(()),
+        }
+    }
+
+    /// `userId`, or the default account.
+    pub(super) fn user(&self) -> Result<String, BankError> {
+        Ok(self.name("userId")?.unwrap_or_else(|| USER.to_owned()))
     }
 
     /// A name, written as a string or as a whole number.
-    pub(super) fn name(&mut self, field: &str) -> Result<Option<String>, BankError> {
-        let Some(value) = self.take(field) else {
-            return Ok(None);
+    pub(super) fn name(&self, field: &str) -> Result<Option<String>, BankError> {
+        let name = |value: &Value| match value.as_u64() {
+            Some(number) => Ok(number.to_string()),
+            None => check_name(field, value.as_str().unwrap_or_default()),
         };
-        let name = match value {
-            Value::String(name) => name,
-            Value::Number(number) if number.is_u64() => number.to_string(),
-            // Refused in the same way as an invalid name.
-            _ => String::new(),
-        };
-        check_name(field, &name)?;
-        Ok(Some(name))
+        self.get(field).map(name).transpose()
     }
 
-    /// A whole number of units.
-    pub(super) fn units(&mut self, field: &str) -> Result<Option<i64>, BankError> {
-        match self.take(field) {
-            // Values other than 64-bit integers are refused in the same way as numbers out of range.
-            Some(value) => Ok(Some(value.as_i64().unwrap_or(-1))),
-            None => Ok(None),
-        }
+    /// A whole number of units from `least` to [`MAX_AMOUNT`].
+    pub(super) fn units(&self, field: &str, least: i64) -> Result<Option<i64>, BankError> {
+        let units = |value: &Value| value.as_i64().filter(|n| (least..=MAX_AMOUNT).contains(n));
+        let valid = format!("a whole number of units from {least} to {MAX_AMOUNT}");
+        self.read(field, units, &valid)
     }
 
-    /// An amount that can be paid.
-    pub(super) fn amount(&mut self) -> Result<Option<i64>, BankError> {
-        let amount = self.units("amount")?;
-        amount.map_or(Ok(()), |amount| check_amount("amount", amount))?;
-        Ok(amount)
+    pub(super) fn status(&self) -> Result<Option<Status>, BankError> {
+        let status = |value: &Value| STATUSES.into_iter().find(|(name, _)| value == name);
+        let valid = format!("one of {}", STATUSES.map(|(name, _)| name).join(", "));
+        self.read("status", status, &valid)
     }
 
-    /// One of several words.
-    pub(super) fn word<T>(
-        &mut self,
+    fn read<T>(
+        &self,
         field: &str,
-        words: &[T],
-        text: impl Fn(&T) -> &'static str,
-    ) -> Result<Option<T>, BankError>
-    where
-        T: Copy,
-    {
-        let Some(value) = self.take(field) else {
-            return Ok(None);
-        };
-        let word = value.as_str().unwrap_or_default();
-        let found = words.iter().copied().find(|known| text(known) == word);
-        found.map(Some).ok_or_else(|| {
-            let known: Vec<&str> = words.iter().map(&text).collect();
-            BankError::Invalid(format!("{field}: write one of {}", known.join(", ")))
-        })
+        parse: impl Fn(&Value) -> Option<T>,
+        valid: &str,
+    ) -> Result<Option<T>, BankError> {
+        let invalid = || BankError::Invalid(format!("{field}: write {valid}"));
+        let parsed = self.get(field).map(|v| parse(v).ok_or_else(invalid));
+        parsed.transpose()
+    }
+
+    fn get(&self, field: &str) -> Option<&Value> {
+        self.0.get(field).filter(|value| !value.is_null())
     }
 }
 
-impl<'de> Deserialize<'de> for Fields {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        struct Each;
-        impl<'de> Visitor<'de> for Each {
-            type Value = Fields;
+/// Unlike serde's own map, it refuses a field that is there twice.
+impl<'de> Visitor<'de> for Fields {
+    type Value = Self;
 
-            fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-                f.write_str("a JSON object")
-            }
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("a JSON object")
+    }
 
-            fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Fields, A::Error> {
-                let mut fields = Vec::new();
-                while let Some(field) = map.next_entry()? {
-                    fields.push(field);
-                }
-                Ok(Fields(fields))
+    fn visit_map<A: MapAccess<'de>>(mut self, mut map: A) -> Result<Self, A::Error> {
+        while let Some((name, value)) = map.next_entry::<String, _>()? {
+            if self.0.insert(name.clone(), value).is_some() {
+                return Err(A::Error::custom(format!("{name:.40}: write it once")));
             }
         }
-        deserializer.deserialize_map(Each)
+        Ok(self)
     }
+}
+
+/// Checks the name of an account or an order, so that it is safe in paths and keys.
+pub(super) fn check_name(what: &str, name: &str) -> Result<String, BankError> {
+    let known = |b: u8| b.is_ascii_alphanumeric() || b"._-".contains(&b);
+    if (1..=64).contains(&name.len()) && name.bytes().all(known) && name != "." && name != ".." {
+        return Ok(name.to_owned());
+    }
+    let text = format!("{what}: write 1 to 64 of A-Z a-z 0-9 . _ -");
+    Err(BankError::Invalid(text))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    const KNOWN: [&str; 3] = ["userId", "amount", "status"];
-
-    fn read(body: &str) -> Fields {
-        Fields::read(body.as_bytes(), &KNOWN).unwrap()
+    /// Reads all fields of a body.
+    fn read(body: &str) -> Result<(String, Option<i64>), BankError> {
+        let fields = Fields::parse(body.as_bytes())?;
+        fields.allow(&["userId", "amount", "status"])?;
+        fields.status()?;
+        Ok((fields.user()?, fields.units("amount", 1)?))
     }
 
     #[test]
     fn names_are_texts_or_numbers_and_fields_may_be_missing() {
-        for (body, name) in [
-            ("", None),
-            (" \n", None),
-            ("{}", None),
-            (r#"{"userId":null}"#, None),
-            (r#"{"userId":1}"#, Some("1")),
-            (r#"{"userId":"user123"}"#, Some("user123")),
+        for (body, user, amount) in [
+            ("", "1", None),
+            (" \n", "1", None),
+            (r#"{"userId":null}"#, "1", None),
+            (r#"{"userId":7,"amount":1}"#, "7", Some(1)),
+            (r#"{"userId":"a.b_c-9","status":"paid"}"#, "a.b_c-9", None),
+            (r#"{"amount":1000000000000}"#, "1", Some(MAX_AMOUNT)),
         ] {
-            assert_eq!(
-                read(body).name("userId").unwrap().as_deref(),
-                name,
-                "{body}"
-            );
+            assert_eq!(read(body).unwrap(), (user.to_owned(), amount), "{body}");
         }
-        assert_eq!(read(r#"{"amount":100}"#).amount().unwrap(), Some(100));
+    }
+
+    #[test]
+    fn names_are_safe_in_paths_and_keys() {
+        assert!(check_name("userId", &"x".repeat(64)).is_ok());
+        for bad in ["", ".", "..", "a/b", "a b", "é", "a\0", &"x".repeat(65)] {
+            assert!(check_name("userId", bad).is_err(), "{bad:?}");
+        }
     }
 
     #[test]
     fn errors_name_the_field() {
-        let refused = |body: &str| {
-            let mut fields = match Fields::read(body.as_bytes(), &KNOWN) {
-                Ok(fields) => fields,
-                Err(error) => return error.to_string(),
-            };
-            let names = fields.name("userId").err();
-            let status = fields.word("status", &["paid"], |word| word).err();
-            let wrong = names.or(fields.amount().err()).or(status);
-            wrong.expect("it is refused").to_string()
-        };
         for (body, words) in [
             (
                 r#"{"ammount":1}"#,
@@ -173,13 +156,17 @@ mod tests {
             (r#"{"amount":1,"amount":2}"#, "amount: write it once"),
             (r#"{"amount":"100"}"#, "amount: write a whole number"),
             (r#"{"amount":1.5}"#, "amount: write a whole number"),
+            (r#"{"amount":0}"#, "units from 1 to"),
+            (r#"{"amount":1000000000001}"#, "to 1000000000000"),
             (r#"{"userId":-1}"#, "userId: write"),
             (r#"{"userId":{"a":1}}"#, "userId: write"),
-            (r#"{"status":"lost"}"#, "status: write one of paid"),
+            (r#"{"status":"lost"}"#, "status: write one of pending, "),
             ("[1]", "a JSON object"),
             ("amount=100", "the body is not JSON"),
+            ("{} {}", "the body is not JSON"),
         ] {
-            assert!(refused(body).contains(words), "{body}: {}", refused(body));
+            let refusal = read(body).unwrap_err().to_string();
+            assert!(refusal.contains(words), "{body}: {refusal}");
         }
     }
 }

@@ -163,7 +163,6 @@ impl Options {
         Ok(store::Options {
             schema: self.schema.clone(),
             ca_file: self.store_ca.clone(),
-            ..store::Options::default()
         })
     }
 }

@@ -4,47 +4,38 @@
 //! sidecar and writes the answer into the store, where every other replica can read it. No replica needs the address of
 //! another.
 
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use serde_json::{Value, json};
 use tokio_util::sync::CancellationToken;
 
-use super::Bank;
-use super::api::balance;
-use super::problem::BankError;
+use super::{Bank, api, problem::BankError};
 use crate::clock;
 
 /// How often a replica writes its report.
 const EVERY: Duration = Duration::from_millis(700);
 /// A replica without a report for this long is not shown.
-const GONE_AFTER: Duration = Duration::from_secs(4);
+const GONE_AFTER_MS: i64 = 4000;
 /// Maximum number of accounts and locks on the page.
 const SHOWN: usize = 24;
 
 /// Writes this replica's reports until `stop`, and then deletes the last one.
-pub async fn keep_announcing(bank: Arc<Bank>, stop: CancellationToken) {
-    let teller = &bank.teller;
-    loop {
-        let report = own(&bank).await.to_string();
-        if let Err(error) = teller.store.announce(&teller.replica, &report).await {
+pub(super) async fn keep_announcing(bank: &Bank, stop: &CancellationToken) {
+    while !stop.is_cancelled() {
+        if let Err(error) = bank.store.announce(&bank.replica, &own(bank).await).await {
             tracing::warn!(%error, "the replica's report was not written");
         }
-        tokio::select! {
-            () = tokio::time::sleep(EVERY) => {}
-            () = stop.cancelled() => break,
-        }
+        stop.run_until_cancelled(tokio::time::sleep(EVERY)).await;
     }
-    if let Err(error) = teller.store.withdraw(&teller.replica).await {
+    if let Err(error) = bank.store.withdraw(&bank.replica).await {
         tracing::warn!(%error, "the replica's report was not deleted and remains until it expires");
     }
 }
 
 /// This replica's report.
-pub async fn own(bank: &Bank) -> Value {
-    let teller = &bank.teller;
-    let (sidecar, locks) = match &teller.locks {
+pub(super) async fn own(bank: &Bank) -> Value {
+    let (sidecar, locks) = match &bank.locks {
         None => (Value::Null, Value::Null),
         Some(locks) => match tokio::time::timeout(EVERY, locks.pawl.locks()).await {
             Ok(Ok(locks)) => ("up".into(), held(&locks)),
@@ -52,15 +43,15 @@ pub async fn own(bank: &Bank) -> Value {
         },
     };
     json!({
-        "name": teller.replica,
+        "name": bank.replica,
         "url": bank.url,
         "pid": std::process::id(),
-        "mode": teller.mode.name(),
-        "fencing": teller.fencing,
+        "mode": bank.mode.name(),
+        "fencing": bank.fencing,
         "sidecar": sidecar,
         "locks": locks,
-        "delayed": teller.delayed.load(Ordering::Relaxed),
-        "deductions": bank.metrics.deductions(),
+        "delayed": bank.delayed.load(Ordering::Relaxed),
+        "deductions": *bank.deductions.lock(),
         "seenAtMs": clock::wall_ms(),
     })
 }
@@ -86,26 +77,15 @@ fn count(value: &Value) -> u64 {
 }
 
 /// The data of the page: all replicas, the newest accounts, and the sums.
-pub async fn overview(bank: &Bank) -> Result<Value, BankError> {
-    let store = &bank.teller.store;
-    let reports = store.reports(GONE_AFTER).await?;
-    let replicas: Vec<Value> = reports
-        .iter()
-        .filter_map(|r| serde_json::from_str(r).ok())
-        .collect();
-    let limit = u32::try_from(SHOWN).unwrap_or(u32::MAX);
-    let accounts: Vec<Value> = store
-        .newest_accounts(limit)
-        .await?
-        .iter()
-        .map(balance::view)
-        .collect();
+pub(super) async fn overview(bank: &Bank) -> Result<Value, BankError> {
+    let accounts = bank.store.newest_accounts(SHOWN).await?;
+    let replicas = bank.store.reports(GONE_AFTER_MS).await?;
     Ok(json!({
-        "replica": bank.teller.replica,
+        "replica": bank.replica,
         "nowMs": clock::wall_ms(),
         "replicas": replicas,
-        "accounts": accounts,
-        "totals": store.totals().await?,
+        "accounts": accounts.iter().map(api::view).collect::<Value>(),
+        "totals": bank.store.totals().await?,
     }))
 }
 

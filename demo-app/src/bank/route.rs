@@ -3,26 +3,33 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
-use http_body_util::{BodyExt, Full, LengthLimitError, Limited};
+use http_body_util::{BodyExt, LengthLimitError, Limited};
 use hyper::body::Incoming;
-use hyper::header::{HeaderMap, HeaderValue};
-use hyper::{Method, Request, Response, StatusCode};
+use hyper::header::HeaderMap;
+use hyper::{Request, Response, StatusCode};
 use serde::Serialize;
 use serde_json::json;
 
-use super::fields::{Fields, USER};
 use super::limits::{MAX_BODY, MAX_DELAY, MAX_TOKEN, READ_LIMIT};
-use super::problem::BankError;
-use super::response::typed;
-use super::teller::Caller;
-use super::{Bank, api, page, report};
+use super::response::{line, typed};
+use super::{
+    Bank, api, fields::Fields, metrics, operation::Caller, page, problem::BankError, report,
+};
+use crate::store::USER;
 use crate::units::parse_duration;
 
 /// Answers a request.
-pub(super) async fn answer(bank: Arc<Bank>, request: Request<Incoming>) -> Response<Full<Bytes>> {
+pub(super) async fn answer(bank: Arc<Bank>, request: Request<Incoming>) -> Response<String> {
     let (method, path) = (request.method().clone(), request.uri().path().to_owned());
-    let answer = route(&bank, request).await;
+    let segments: Vec<&str> = path.split('/').skip(1).collect();
+    let answer = match methods(&segments) {
+        None => Err(BankError::NoRoute),
+        Some(allowed) if !allowed.split(", ").any(|m| m == method) => {
+            Err(BankError::Method(allowed))
+        }
+        Some(_) if method == "GET" => read(&bank, &segments).await,
+        Some(_) => write(&bank, &segments, request).await,
+    };
     match &answer {
         Ok(answer) => tracing::debug!(%method, path, status = answer.status().as_u16(), "answered"),
         Err(error) => tracing::debug!(%method, path, code = error.code(), %error, "refused"),
@@ -30,130 +37,113 @@ pub(super) async fn answer(bank: Arc<Bank>, request: Request<Incoming>) -> Respo
     answer.unwrap_or_else(|error| error.response())
 }
 
-async fn route(
-    bank: &Bank,
-    request: Request<Incoming>,
-) -> Result<Response<Full<Bytes>>, BankError> {
-    let path = request.uri().path().to_owned();
-    let segments: Vec<&str> = path.split('/').skip(1).collect();
-    let method = request.method().clone();
-    // Clients use both `/api/order/1` and `/api/orders/1`.
-    let caller = || caller(request.headers());
-    Ok(match (segments.as_slice(), &method) {
-        (["api", "balance", "init"], &Method::POST) => {
-            let fields = body(request, api::balance::INIT).await?;
-            ok(&api::balance::init(bank, fields).await?)
+/// The methods of a path. Clients use both `/api/order/1` and `/api/orders/1`.
+fn methods(path: &[&str]) -> Option<&'static str> {
+    match path {
+        ["api", "balance", "init"] | ["api", "deduct" | "payment" | "order" | "orders"] => {
+            Some("POST")
         }
-        (["api", "balance", "init"], _) => return Err(BankError::Method("POST")),
-        (["api", "balance"], &Method::GET) => ok(&api::balance::get(bank, USER).await?),
-        (["api", "balance", user_id], &Method::GET) => ok(&api::balance::get(bank, user_id).await?),
-        (["api", "balance"] | ["api", "balance", _], _) => return Err(BankError::Method("GET")),
-        (["api", "deduct"], &Method::POST) => {
-            let (caller, fields) = (caller()?, body(request, api::deduct::DEDUCT).await?);
-            ok(&api::deduct::deduct(bank, fields, caller).await?)
-        }
-        (["api", "payment"], &Method::POST) => {
-            let (caller, fields) = (caller()?, body(request, api::payment::PAYMENT).await?);
-            ok(&api::payment::pay(bank, fields, caller).await?)
-        }
-        (["api", "order" | "orders"], &Method::POST) => {
-            let (caller, fields) = (caller()?, body(request, api::orders::NEW).await?);
-            let order = api::orders::place(bank, fields, caller).await?;
-            json_of(StatusCode::CREATED, &order)
-        }
-        (["api", "deduct" | "payment" | "order" | "orders"], _) => {
-            return Err(BankError::Method("POST"));
-        }
-        (["api", "order" | "orders", id], &Method::GET) => ok(&api::orders::get(bank, id).await?),
-        (["api", "order" | "orders", id], &Method::POST) => {
-            let (caller, fields) = (caller()?, body(request, api::orders::NEW_OR_CHANGE).await?);
-            let (status, answer) = api::orders::post(bank, id, fields, caller).await?;
-            json_of(status, &answer)
-        }
-        (["api", "order" | "orders", id], &Method::PATCH) => {
-            let (caller, fields) = (caller()?, body(request, api::orders::CHANGE).await?);
-            ok(&api::orders::patch(bank, id, fields, caller).await?)
-        }
-        (["api", "order" | "orders", _], _) => return Err(BankError::Method("GET, POST, PATCH")),
-        (["api", "status"], &Method::GET) => ok(&report::own(bank).await),
-        (["api", "overview"], &Method::GET) => ok(&report::overview(bank).await?),
-        (["livez"], &Method::GET) => ok(&json!({"status": "ok"})),
-        (["readyz"], &Method::GET) => {
-            bank.teller.store.totals().await?;
+        ["api", "order" | "orders", _] => Some("GET, POST, PATCH"),
+        ["api", "balance", _]
+        | ["api", "balance" | "status" | "overview"]
+        | ["livez" | "readyz" | "metrics"] => Some("GET"),
+        [name] => page::file(name).map(|_| "GET"),
+        _ => None,
+    }
+}
+
+async fn read(bank: &Bank, path: &[&str]) -> Result<Response<String>, BankError> {
+    Ok(match path {
+        ["api", "balance"] => ok(&api::account(bank, USER).await?),
+        ["api", "balance", user_id] => ok(&api::account(bank, user_id).await?),
+        ["api", "order" | "orders", id] => ok(&api::order(bank, id).await?),
+        ["api", "status"] => ok(&report::own(bank).await),
+        ["api", "overview"] => ok(&report::overview(bank).await?),
+        ["livez"] => ok(&json!({"status": "ok"})),
+        ["readyz"] => {
+            bank.store.totals().await?;
             ok(&json!({"status": "ok"}))
         }
-        (["metrics"], &Method::GET) => {
-            let text = bank.metrics.text(&bank.teller.store.totals().await?);
-            typed("text/plain; version=0.0.4; charset=utf-8", text.into())
+        ["metrics"] => {
+            let totals = bank.store.totals().await?;
+            let text = metrics::text(&totals, bank.mode, &bank.deductions.lock())?;
+            let media = "text/plain; version=0.0.4; charset=utf-8";
+            typed(StatusCode::OK, media, text)
         }
-        (["api", "status" | "overview"] | ["livez" | "readyz" | "metrics"], _) => {
-            return Err(BankError::Method("GET"));
+        _ => {
+            let (media, text) = page::file(&path.join("/")).ok_or(BankError::NoRoute)?;
+            typed(StatusCode::OK, media, text.to_owned())
         }
-        ([name], &Method::GET) => page::file(name).ok_or(BankError::NoRoute)?,
-        _ => return Err(BankError::NoRoute),
     })
+}
+
+async fn write(
+    bank: &Bank,
+    path: &[&str],
+    request: Request<Incoming>,
+) -> Result<Response<String>, BankError> {
+    let (head, body) = request.into_parts();
+    let (caller, body) = (caller(&head.headers)?, &fields(body).await?);
+    let create = async |id: &str| {
+        let order = api::create_order(bank, id, body, caller).await?;
+        Ok(typed(StatusCode::CREATED, "application/json", line(&order)))
+    };
+    match path {
+        ["api", "balance", "init"] => Ok(ok(&api::open_account(bank, body).await?)),
+        ["api", "deduct"] => Ok(ok(&api::deduct(bank, body, caller).await?)),
+        ["api", "payment"] => Ok(ok(&api::pay(bank, body, caller).await?)),
+        // Collisions of 32-bit ids are possible. They are answered with 409, and a retry succeeds.
+        ["api", "order" | "orders"] => create(&format!("{:08x}", rand::random::<u32>())).await,
+        ["api", "order" | "orders", id] if head.method == "PATCH" || body.status()?.is_some() => {
+            Ok(ok(&api::change_order(bank, id, body, caller).await?))
+        }
+        ["api", "order" | "orders", id] => create(id).await,
+        _ => Err(BankError::NoRoute),
+    }
 }
 
 /// The caller's headers.
 fn caller(headers: &HeaderMap) -> Result<Caller, BankError> {
-    let text = |name: &'static str| match headers.get(name).map(HeaderValue::to_str) {
-        None => Ok(None),
-        Some(Ok(text)) => Ok(Some(text)),
-        Some(Err(_)) => Err(BankError::Invalid(format!("{name}: write ASCII"))),
-    };
-    let token = text("x-fence-token")?.map(|text| match text.parse() {
-        Ok(token) if (1..=MAX_TOKEN).contains(&token) => Ok(token),
-        _ => Err(BankError::Invalid(format!(
+    // A value that is not ASCII is refused like an empty one.
+    let text = |name| Some(headers.get(name)?.to_str().unwrap_or_default());
+    let token = text("x-fence-token").map(|text| match text.parse() {
+        Ok(token @ 1..=MAX_TOKEN) => Ok(token),
+        _ => Err(format!(
             "X-Fence-Token: write a whole number from 1 to {MAX_TOKEN}"
-        ))),
+        )),
     });
-    // A number without a unit is in milliseconds.
-    let parse_delay = |text: &str| match text.parse::<u32>() {
-        Ok(ms) => Ok(Duration::from_millis(ms.into())),
-        Err(_) => parse_duration(text),
-    };
-    let delay = text("x-simulate-delay")?.map(|text| match parse_delay(text) {
-        Ok(delay) if delay <= MAX_DELAY => Ok(delay),
-        Ok(_) => Err(BankError::Invalid(format!(
-            "X-Simulate-Delay: at most {}s, or {} as a number of milliseconds",
-            MAX_DELAY.as_secs(),
-            MAX_DELAY.as_millis()
-        ))),
-        Err(error) => Err(BankError::Invalid(format!("X-Simulate-Delay: {error}"))),
+    let delay = text("x-simulate-delay").map_or(Ok(Duration::ZERO), |text| {
+        let milliseconds = text.parse().map(Duration::from_millis);
+        match milliseconds.or_else(|_| parse_duration(text)) {
+            Ok(delay) if delay <= MAX_DELAY => Ok(delay),
+            _ => Err(format!(
+                "X-Simulate-Delay: write a duration like 5s, or a number of milliseconds; at most {MAX_DELAY:?}"
+            )),
+        }
     });
     Ok(Caller {
-        token: token.transpose()?,
-        delay: delay.transpose()?.unwrap_or(Duration::ZERO),
+        token: token.transpose().map_err(BankError::Invalid)?,
+        delay: delay.map_err(BankError::Invalid)?,
     })
 }
 
-/// Reads a body that may have the fields `known`. It is parsed as JSON whatever its media type, because `curl -d`
-/// declares a form.
-async fn body(request: Request<Incoming>, known: &[&str]) -> Result<Fields, BankError> {
-    let whole = Limited::new(request.into_body(), MAX_BODY).collect();
-    let bytes = match tokio::time::timeout(READ_LIMIT, whole).await {
-        Err(_) => return Err(BankError::Slow),
-        Ok(Err(e)) if e.is::<LengthLimitError>() => return Err(BankError::TooLarge),
-        Ok(Err(_)) => return Err(BankError::Malformed("the body was cut off".to_owned())),
-        Ok(Ok(body)) => body.to_bytes(),
-    };
-    Fields::read(&bytes, known)
+async fn fields(body: Incoming) -> Result<Fields, BankError> {
+    match tokio::time::timeout(READ_LIMIT, Limited::new(body, MAX_BODY).collect()).await {
+        Ok(Ok(body)) => Fields::parse(&body.to_bytes()),
+        Ok(Err(error)) if error.is::<LengthLimitError>() => Err(BankError::TooLarge),
+        Ok(Err(_)) => Err(BankError::Malformed("the body was cut off".to_owned())),
+        Err(_) => Err(BankError::Slow),
+    }
 }
 
-fn ok(value: &impl Serialize) -> Response<Full<Bytes>> {
-    json_of(StatusCode::OK, value)
-}
-
-fn json_of(status: StatusCode, value: &impl Serialize) -> Response<Full<Bytes>> {
-    // With a newline, so that a terminal shows answers on separate lines.
-    let text = serde_json::to_string(value).unwrap_or_default() + "\n";
-    let mut response = typed("application/json", text.into());
-    *response.status_mut() = status;
-    response
+fn ok(value: &impl Serialize) -> Response<String> {
+    typed(StatusCode::OK, "application/json", line(value))
 }
 
 #[cfg(test)]
 mod tests {
+    use hyper::header::HeaderValue;
+
     use super::*;
 
     fn headers(pairs: &[(&'static str, &'static str)]) -> HeaderMap {

@@ -1,33 +1,25 @@
 //! Accepts connections, limits their number and duration, and shuts them down.
 
-use std::convert::Infallible;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
-use http_body_util::Full;
-use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
-use hyper::{Request, Response};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use super::limits::{MAX_CONNECTIONS, READ_LIMIT};
-use super::problem::BankError;
 use super::{Bank, route};
 
 /// How long pending requests may take at shutdown.
 const GRACE: Duration = Duration::from_secs(10);
 
 /// Serves until `stop`, then waits up to [`GRACE`] for pending requests.
-pub(super) async fn serve(listener: TcpListener, bank: Arc<Bank>, stop: CancellationToken) {
-    let permits = Arc::new(Semaphore::new(MAX_CONNECTIONS));
+pub(super) async fn serve(listener: TcpListener, bank: &Arc<Bank>, stop: &CancellationToken) {
     let mut connections = JoinSet::new();
     // Requests run in their own tasks, not in that of their connection, so that a caller that disconnects does not
     // abort one between its lock and its release.
@@ -36,18 +28,18 @@ pub(super) async fn serve(listener: TcpListener, bank: Arc<Bank>, stop: Cancella
         let accepted = tokio::select! {
             () = stop.cancelled() => break,
             Some(_) = connections.join_next() => continue,
-            accepted = accept(&listener, &permits) => accepted,
+            accepted = listener.accept(), if connections.len() < MAX_CONNECTIONS => accepted,
         };
         match accepted {
-            Some((socket, permit)) => {
-                let (bank, requests, stop) = (bank.clone(), requests.clone(), stop.clone());
-                connections.spawn(async move {
-                    connection(socket, bank, requests, stop).await;
-                    drop(permit);
-                });
+            Ok((socket, _)) => {
+                let (bank, requests) = (bank.clone(), requests.clone());
+                connections.spawn(connection(socket, bank, requests, stop.clone()));
             }
-            // The process has probably run out of file descriptors. Waiting avoids a busy loop.
-            None => tokio::time::sleep(Duration::from_millis(50)).await,
+            Err(error) => {
+                tracing::warn!(%error, "a connection was not accepted");
+                // The process has probably run out of file descriptors. Waiting avoids a busy loop.
+                tokio::time::sleep(Duration::from_millis(50)).await;
+            }
         }
     }
     drop(listener);
@@ -61,20 +53,6 @@ pub(super) async fn serve(listener: TcpListener, bank: Arc<Bank>, stop: Cancella
     }
 }
 
-async fn accept(
-    listener: &TcpListener,
-    permits: &Arc<Semaphore>,
-) -> Option<(TcpStream, tokio::sync::OwnedSemaphorePermit)> {
-    let permit = permits.clone().acquire_owned().await.ok()?;
-    match listener.accept().await {
-        Ok((socket, _)) => Some((socket, permit)),
-        Err(error) => {
-            tracing::warn!(%error, "a connection was not accepted");
-            None
-        }
-    }
-}
-
 async fn connection(
     socket: TcpStream,
     bank: Arc<Bank>,
@@ -83,7 +61,7 @@ async fn connection(
 ) {
     // If this fails, only the latency is higher.
     let _ = socket.set_nodelay(true);
-    let service = service_fn(move |request| handle(bank.clone(), requests.clone(), request));
+    let service = service_fn(|request| requests.spawn(route::answer(bank.clone(), request)));
     let served = http1::Builder::new()
         .timer(TokioTimer::new())
         .header_read_timeout(READ_LIMIT)
@@ -101,13 +79,4 @@ async fn connection(
     if let Err(error) = ended {
         tracing::debug!(%error, "a connection ended");
     }
-}
-
-async fn handle(
-    bank: Arc<Bank>,
-    requests: TaskTracker,
-    request: Request<Incoming>,
-) -> Result<Response<Full<Bytes>>, Infallible> {
-    let answer = requests.spawn(route::answer(bank, request)).await;
-    Ok(answer.unwrap_or_else(|_| BankError::BrokenOff.response()))
 }

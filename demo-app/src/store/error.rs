@@ -1,7 +1,5 @@
 //! Errors of a store.
 
-use crate::http::root_cause;
-
 /// The reason why the store could not be read or written. Nothing was written, except possibly with
 /// [`StoreError::Unconfirmed`].
 #[derive(Debug, thiserror::Error)]
@@ -26,55 +24,21 @@ pub enum StoreError {
     /// The certificates in the CA file are invalid.
     #[error("the CA file cannot be used: {0}")]
     CaFile(String),
-    /// SQLite failed.
-    #[error("SQLite: {0}")]
-    Sqlite(#[source] rusqlite::Error),
-    /// Postgres refused a statement.
-    #[error("Postgres: {0}")]
-    Postgres(String),
-    /// The thread that ran the statement panicked.
-    #[error("the statement was aborted")]
-    BrokenOff,
-}
-
-impl StoreError {
-    /// The category, for logs and metrics.
-    pub fn category(&self) -> &'static str {
-        match self {
-            Self::Url | Self::CaFile(_) => "config",
-            Self::Unreachable(_) => "unreachable",
-            Self::Unconfirmed(_) => "unconfirmed",
-            Self::Busy => "busy",
-            Self::Overflow => "overflow",
-            Self::Sqlite(_) | Self::Postgres(_) | Self::BrokenOff => "failed",
-        }
-    }
-}
-
-impl From<rusqlite::Error> for StoreError {
-    fn from(e: rusqlite::Error) -> Self {
-        use rusqlite::ErrorCode::{DatabaseBusy, DatabaseLocked};
-        match e.sqlite_error_code() {
-            Some(DatabaseBusy | DatabaseLocked) => Self::Busy,
-            _ => Self::Sqlite(e),
-        }
-    }
-}
-
-impl From<tokio_postgres::Error> for StoreError {
-    fn from(e: tokio_postgres::Error) -> Self {
-        // https://www.postgresql.org/docs/current/errcodes-appendix.html
-        match e.as_db_error() {
-            Some(db) => match db.code().code() {
-                // lock_not_available, query_canceled, deadlock_detected, serialization_failure
-                "55P03" | "57014" | "40P01" | "40001" => Self::Busy,
-                // connection exceptions, too many connections, shutting down, bad credentials or database
-                code if ["08", "53", "57", "28", "3D"].contains(&&code[..2]) => {
-                    Self::Unreachable(db.message().to_owned())
-                }
-                code => Self::Postgres(format!("{} ({code})", db.message())),
-            },
-            None => Self::Unreachable(root_cause(&e)),
-        }
-    }
+    /// The fence refused the write.
+    #[error("the fencing token {token} is stale: {highest} was seen before; nothing was written")]
+    Stale {
+        /// The token that the write carried.
+        token: i64,
+        /// The highest token that was seen.
+        highest: i64,
+    },
+    /// Another request wrote, or reset the account, between the read and the write.
+    #[error("another request changed it after it was read; nothing was written")]
+    Changed,
+    /// A row does not have the expected columns.
+    #[error("a table has other columns than the bank's: {0}")]
+    Columns(#[from] serde_json::Error),
+    /// The database refused a statement.
+    #[error("{0}")]
+    Failed(String),
 }

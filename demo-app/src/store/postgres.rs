@@ -1,299 +1,149 @@
-//! The store in Postgres, shared by replicas on any number of machines.
-//!
-//! It has a small pool, and owns the driver task of each connection. A connection that is dropped during a transaction
-//! is closed and not reused, so that no transaction continues in another request.
+//! The driver for Postgres, which replicas on any number of machines share.
 
-use std::fmt;
-use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use parking_lot::Mutex;
-use tokio::sync::Semaphore;
+use serde_json::Value;
 use tokio::task::JoinSet;
-use tokio_postgres::Config;
-use tokio_postgres::types::ToSql;
+use tokio_postgres::types::{ToSql, Type};
+use tokio_postgres::{Client, Column, Config, Row};
+use tokio_postgres_rustls::MakeRustlsConnect;
 
-use super::{Account, Change, Locked, Options, Order, Outcome, Store, StoreError, Tokens, Totals};
-use crate::clock;
+use super::pool::{Connection, Database, Dialect};
+use super::{BUSY_LIMIT, Options, StoreError};
+use crate::http::root_cause;
 
-mod pool;
-mod rows;
-mod statements;
 mod tls;
-use pool::{CONNECT_LIMIT, Lent, Pool};
-use rows::{account_of, apply, read_account, read_order};
-use statements::ACCOUNT;
 
-/// A bank's store in Postgres.
-pub struct Postgres {
-    pool: Arc<Pool>,
+/// Timeout of a connection attempt.
+const CONNECT_LIMIT: Duration = Duration::from_secs(5);
+/// The number of an advisory lock that only this program uses.
+const SETUP_LOCK: i64 = 8_029_741_205;
+
+/// The settings for connections. It has no `Debug` text, because they contain the password.
+pub(super) struct Server {
+    config: Config,
+    tls: MakeRustlsConnect,
+    schema: String,
 }
 
-impl fmt::Debug for Postgres {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        // Omits the configuration, because it contains the password.
-        f.debug_struct("Postgres")
-            .field("schema", &self.pool.schema)
-            .finish_non_exhaustive()
-    }
+struct Session {
+    client: Client,
+    /// The task that transfers the bytes. It ends with the session.
+    _task: JoinSet<()>,
 }
 
-impl Postgres {
-    /// Connects, and creates missing tables.
-    pub async fn open(url: &str, options: &Options) -> Result<Self, StoreError> {
+impl Server {
+    pub(super) fn new(url: &str, options: &Options) -> Result<Self, StoreError> {
         let mut config: Config = url.parse().map_err(|_| StoreError::Url)?;
-        config
-            .connect_timeout(CONNECT_LIMIT)
-            .application_name("pawl-demo");
-        if config.get_password().is_none()
-            && let Ok(password) = std::env::var("PGPASSWORD")
-        {
+        config.connect_timeout(CONNECT_LIMIT);
+        config.application_name("pawl-demo");
+        if let (None, Ok(password)) = (config.get_password(), std::env::var("PGPASSWORD")) {
             config.password(password);
         }
-        let pool = Arc::new(Pool {
+        Ok(Self {
             config,
             tls: tls::connector(options.ca_file.as_deref())?,
             schema: options.schema.clone(),
-            idle: Mutex::new(Vec::new()),
-            permits: Arc::new(Semaphore::new(options.connections)),
-            drivers: Mutex::new(JoinSet::new()),
-        });
-        let connection = Pool::take(&pool).await?;
-        connection
-            .client()?
-            .batch_execute(&statements::schema(&options.schema))
-            .await?;
-        connection.give_back();
-        Ok(Self { pool })
-    }
-
-    async fn take(&self) -> Result<Lent, StoreError> {
-        Pool::take(&self.pool).await
-    }
-
-    /// Runs one statement in its own transaction, and returns the number of changed rows.
-    async fn execute(
-        &self,
-        sql: &str,
-        parameters: &[&(dyn ToSql + Sync)],
-    ) -> Result<u64, StoreError> {
-        let c = self.take().await?;
-        let changed = c.client()?.execute(sql, parameters).await?;
-        c.give_back();
-        Ok(changed)
-    }
-
-    async fn draw(&self, sql: &str, name: &str) -> Result<Option<i64>, StoreError> {
-        let c = self.take().await?;
-        let row = c.client()?.query_opt(sql, &[&name]).await?;
-        c.give_back();
-        Ok(row.map(|row| row.try_get(0)).transpose()?)
-    }
-}
-
-#[async_trait]
-impl Store for Postgres {
-    async fn open_account(&self, user_id: &str, balance: i64) -> Result<Account, StoreError> {
-        let c = self.take().await?;
-        let client = c.client()?;
-        client.batch_execute("BEGIN").await?;
-        client
-            .execute(
-                statements::OPEN_ACCOUNT,
-                &[&user_id, &balance, &clock::wall_ms()],
-            )
-            .await?;
-        client
-            .execute("DELETE FROM ledger WHERE user_id = $1", &[&user_id])
-            .await?;
-        let account = read_account(client, user_id, "")
-            .await?
-            .ok_or(StoreError::BrokenOff)?;
-        c.end(true).await?;
-        Ok(account)
-    }
-
-    async fn account(&self, user_id: &str) -> Result<Option<Account>, StoreError> {
-        let c = self.take().await?;
-        let account = read_account(c.client()?, user_id, "").await?;
-        c.give_back();
-        Ok(account)
-    }
-
-    async fn create_order(&self, order: &Order) -> Result<bool, StoreError> {
-        let o = order;
-        let made = self
-            .execute(
-                statements::CREATE_ORDER,
-                &[
-                    &o.id,
-                    &o.user_id,
-                    &o.amount,
-                    &o.status,
-                    &o.version,
-                    &o.last_token,
-                    &o.caller_token,
-                ],
-            )
-            .await?;
-        Ok(made == 1)
-    }
-
-    async fn add_account(&self, account: &Account) -> Result<(), StoreError> {
-        let row: [&(dyn ToSql + Sync); 3] = [&account.user_id, &account.balance, &clock::wall_ms()];
-        self.execute(statements::ADD_ACCOUNT, &row).await?;
-        Ok(())
-    }
-
-    async fn order(&self, id: &str) -> Result<Option<Order>, StoreError> {
-        let c = self.take().await?;
-        let order = read_order(c.client()?, id, "").await?;
-        c.give_back();
-        Ok(order)
-    }
-
-    async fn present(
-        &self,
-        account: Option<(&str, Tokens)>,
-        order: Option<(&str, Tokens)>,
-    ) -> Result<(), StoreError> {
-        for (sql, shown) in [
-            (statements::PRESENT_TO_ACCOUNT, account),
-            (statements::PRESENT_TO_ORDER, order),
-        ] {
-            if let Some((name, tokens)) = shown {
-                let (own, caller) = (tokens.own.unwrap_or(0), tokens.caller.unwrap_or(0));
-                self.execute(sql, &[&name, &own, &caller]).await?;
-            }
-        }
-        Ok(())
-    }
-
-    async fn draw_for_account(&self, user_id: &str) -> Result<Option<i64>, StoreError> {
-        self.draw(statements::DRAW_FOR_ACCOUNT, user_id).await
-    }
-
-    async fn draw_for_order(&self, id: &str) -> Result<Option<i64>, StoreError> {
-        self.draw(statements::DRAW_FOR_ORDER, id).await
-    }
-
-    async fn apply(&self, change: Change) -> Result<Outcome, StoreError> {
-        let c = self.take().await?;
-        c.client()?.batch_execute("BEGIN").await?;
-        let outcome = apply(c.client()?, &change).await?;
-        c.end(outcome == Outcome::Applied).await?;
-        Ok(outcome)
-    }
-
-    async fn lock(
-        &self,
-        user_id: Option<&str>,
-        order: Option<&str>,
-    ) -> Result<Box<dyn Locked>, StoreError> {
-        let c = self.take().await?;
-        let client = c.client()?;
-        client.batch_execute("BEGIN").await?;
-        // Accounts are always locked first, so that two payments cannot deadlock.
-        let account = match user_id {
-            Some(user_id) => read_account(client, user_id, " FOR UPDATE").await?,
-            None => None,
-        };
-        let order = match order {
-            Some(order) => read_order(client, order, " FOR UPDATE").await?,
-            None => None,
-        };
-        Ok(Box::new(LockedRows {
-            connection: c,
-            account,
-            order,
-        }))
-    }
-
-    async fn totals(&self) -> Result<Totals, StoreError> {
-        let c = self.take().await?;
-        let row = c.client()?.query_one(statements::TOTALS, &[]).await?;
-        c.give_back();
-        Ok(Totals {
-            balance: row.try_get(0)?,
-            expected: row.try_get(1)?,
-            lost_updates: row.try_get(2)?,
         })
     }
-
-    async fn newest_accounts(&self, limit: u32) -> Result<Vec<Account>, StoreError> {
-        let c = self.take().await?;
-        let sql =
-            format!("SELECT {ACCOUNT} FROM accounts ORDER BY opened_at DESC, user_id LIMIT $1");
-        let rows = c.client()?.query(&sql, &[&i64::from(limit)]).await?;
-        c.give_back();
-        rows.iter().map(account_of).collect()
-    }
-
-    async fn ledger(&self, user_id: &str) -> Result<(i64, i64), StoreError> {
-        let c = self.take().await?;
-        let sql =
-            "SELECT COALESCE(SUM(amount), 0)::bigint, COUNT(*) FROM ledger WHERE user_id = $1";
-        let row = c.client()?.query_one(sql, &[&user_id]).await?;
-        c.give_back();
-        Ok((row.try_get(0)?, row.try_get(1)?))
-    }
-
-    async fn announce(&self, replica: &str, report: &str) -> Result<(), StoreError> {
-        let c = self.take().await?;
-        let now = clock::wall_ms();
-        c.client()?
-            .execute(
-                "DELETE FROM replicas WHERE seen_at < $1",
-                &[&(now - 60_000)],
-            )
-            .await?;
-        c.client()?
-            .execute(statements::ANNOUNCE, &[&replica, &now, &report])
-            .await?;
-        c.give_back();
-        Ok(())
-    }
-
-    async fn withdraw(&self, replica: &str) -> Result<(), StoreError> {
-        let c = self.take().await?;
-        c.client()?
-            .execute("DELETE FROM replicas WHERE name = $1", &[&replica])
-            .await?;
-        c.give_back();
-        Ok(())
-    }
-
-    async fn reports(&self, age: Duration) -> Result<Vec<String>, StoreError> {
-        let since = clock::wall_ms() - i64::try_from(age.as_millis()).unwrap_or(i64::MAX);
-        let c = self.take().await?;
-        let sql = "SELECT report FROM replicas WHERE seen_at >= $1 ORDER BY name LIMIT 200";
-        let rows = c.client()?.query(sql, &[&since]).await?;
-        c.give_back();
-        rows.iter().map(|row| Ok(row.try_get(0)?)).collect()
-    }
-}
-
-/// Rows that `SELECT … FOR UPDATE` has locked.
-struct LockedRows {
-    connection: Lent,
-    account: Option<Account>,
-    order: Option<Order>,
 }
 
 #[async_trait]
-impl Locked for LockedRows {
-    fn account(&self) -> Option<&Account> {
-        self.account.as_ref()
+impl Database for Server {
+    fn dialect(&self) -> Dialect {
+        Dialect {
+            begin: "BEGIN",
+            lock: "FOR UPDATE",
+            writers: 12,
+        }
     }
 
-    fn order(&self) -> Option<&Order> {
-        self.order.as_ref()
+    /// `IF NOT EXISTS` does not prevent conflicts between concurrent sessions, so they take a lock. They take it in an
+    /// earlier transaction, because a transaction may not see the schema that another one created while it waited.
+    fn setup(&self, tables: &str) -> Vec<String> {
+        vec![
+            format!("SELECT pg_advisory_lock({SETUP_LOCK})"),
+            format!("CREATE SCHEMA IF NOT EXISTS {}; {tables}", self.schema),
+            format!("SELECT pg_advisory_unlock({SETUP_LOCK})"),
+        ]
     }
 
-    async fn apply(self: Box<Self>, change: Change) -> Result<Outcome, StoreError> {
-        let outcome = apply(self.connection.client()?, &change).await?;
-        self.connection.end(outcome == Outcome::Applied).await?;
-        Ok(outcome)
+    async fn connect(&self) -> Result<Box<dyn Connection>, StoreError> {
+        let (client, connection) = self.config.connect(self.tls.clone()).await?;
+        let mut task = JoinSet::new();
+        task.spawn(async move {
+            if let Err(error) = connection.await.map_err(StoreError::from) {
+                tracing::warn!(%error, "a connection to the store ended");
+            }
+        });
+        let (schema, limit) = (&self.schema, BUSY_LIMIT.as_millis());
+        let settings = format!(
+            "SET search_path = {schema}; SET lock_timeout = {limit}; SET statement_timeout = {}",
+            limit * 2
+        );
+        client.batch_execute(&settings).await?;
+        Ok(Box::new(Session {
+            client,
+            _task: task,
+        }))
+    }
+}
+
+#[async_trait]
+impl Connection for Session {
+    async fn batch(&self, sql: &str) -> Result<(), StoreError> {
+        Ok(self.client.batch_execute(sql).await?)
+    }
+
+    async fn query(&self, sql: &str, values: Vec<Value>) -> Result<Vec<Value>, StoreError> {
+        let statement = self.client.prepare(sql).await?;
+        let typed: Vec<_> = statement.params().iter().zip(&values).map(typed).collect();
+        let typed: Vec<_> = typed.iter().map(|value| &**value as _).collect();
+        let rows = self.client.query(&statement, &typed).await?;
+        Ok(rows.iter().map(object).collect::<Result<_, _>>()?)
+    }
+
+    fn is_closed(&self) -> bool {
+        self.client.is_closed()
+    }
+}
+
+/// A value with the type that the server expects, because even a null has a type.
+fn typed<'a>((expected, value): (&Type, &'a Value)) -> Box<dyn ToSql + Send + Sync + 'a> {
+    match *expected {
+        Type::INT8 => Box::new(value.as_i64()),
+        _ => Box::new(value.as_str()),
+    }
+}
+
+fn object(row: &Row) -> Result<Value, tokio_postgres::Error> {
+    let field = |column: &Column| {
+        let name = column.name();
+        let value: Value = match *column.type_() {
+            Type::INT8 => row.try_get::<_, Option<i64>>(name)?.into(),
+            Type::FLOAT8 => row.try_get::<_, Option<f64>>(name)?.into(),
+            _ => row.try_get::<_, Option<String>>(name)?.into(),
+        };
+        Ok((name.to_owned(), value))
+    };
+    row.columns().iter().map(field).collect()
+}
+
+impl From<tokio_postgres::Error> for StoreError {
+    fn from(error: tokio_postgres::Error) -> Self {
+        let Some(refusal) = error.as_db_error() else {
+            return Self::Unreachable(root_cause(&error));
+        };
+        // https://www.postgresql.org/docs/current/errcodes-appendix.html
+        match refusal.code().code() {
+            // lock_not_available, query_canceled, deadlock_detected, serialization_failure
+            "55P03" | "57014" | "40P01" | "40001" => Self::Busy,
+            // connection exceptions, too many connections, shutting down, bad credentials or database
+            code if ["08", "53", "57", "28", "3D"].contains(&&code[..2]) => {
+                Self::Unreachable(refusal.message().to_owned())
+            }
+            code => Self::Failed(format!("Postgres: {} ({code})", refusal.message())),
+        }
     }
 }

@@ -1,64 +1,107 @@
 //! Tests of the store's guarantees, the same for SQLite and Postgres.
 
+use std::path::Path;
 use std::time::Duration;
 
 use pawl_demo::clock;
-use pawl_demo::store::{
-    self, Account, Change, Guard, Options, Order, Outcome, Store, StoreError, Tokens, Totals,
-};
+use pawl_demo::store::{Account, Change, Options, Order, Row, Store, StoreError, Totals, Writer};
+use serde_json::{Value, json};
 
 use crate::fences;
 use crate::postgres::Server;
 use crate::support::books;
 
-pub(crate) fn take(account: &Account, amount: i64, guard: Guard) -> Change {
+const PLAIN: Writer<'_> = Writer {
+    replica: "test",
+    mode: "none",
+    tokens: &[],
+    compares_versions: false,
+};
+
+const UNCHANGED: Writer<'_> = Writer {
+    compares_versions: true,
+    ..PLAIN
+};
+
+async fn open(url: &str, ca_file: Option<&Path>) -> Result<Store, StoreError> {
+    let options = Options {
+        schema: "pawl_demo".to_owned(),
+        ca_file: ca_file.map(Path::to_owned),
+    };
+    Store::open(url, &options).await
+}
+
+pub(crate) async fn apply(
+    store: &Store,
+    change: Change,
+    writer: Writer<'_>,
+) -> Result<(), StoreError> {
+    store.begin().await?.apply(&change, writer).await
+}
+
+pub(crate) fn take(account: &Account, amount: i64) -> Change {
     Change {
-        account: Some((account.clone(), amount, guard)),
+        account: Some((account.clone(), amount)),
         order: None,
-        mode: "none",
-        replica: "test".to_owned(),
     }
 }
 
-fn pay(account: &Account, order: &Order, guard: Guard) -> Change {
-    let order_change = Some((order.clone(), "paid".to_owned(), guard));
+pub(crate) fn set(order: &Order, status: &'static str) -> Change {
     Change {
-        order: order_change,
-        ..take(account, order.amount, PLAIN)
+        account: None,
+        order: Some((order.clone(), status)),
     }
 }
 
-pub(crate) const NONE: Tokens = Tokens {
-    own: None,
-    caller: None,
-};
-
-const PLAIN: Guard = Guard {
-    tokens: NONE,
-    unchanged: false,
-};
-
-const UNCHANGED: Guard = Guard {
-    tokens: NONE,
-    unchanged: true,
-};
+fn pay(account: &Account, order: &Order) -> Change {
+    Change {
+        order: Some((order.clone(), "paid")),
+        ..take(account, order.amount)
+    }
+}
 
 pub(crate) fn order(id: &str, amount: i64) -> Order {
     Order {
         amount,
-        ..Order::unmade(id)
+        ..Order::new(id)
     }
 }
 
-pub(crate) async fn read(store: &dyn Store, user: &str) -> Account {
-    store.account(user).await.unwrap().unwrap()
+fn account_row(user: &str) -> [Row; 1] {
+    [Row::Account(user.to_owned())]
+}
+
+pub(crate) async fn read(store: &Store, user: &str) -> Account {
+    store
+        .read(&account_row(user))
+        .await
+        .unwrap()
+        .account
+        .unwrap()
+}
+
+pub(crate) async fn read_order(store: &Store, id: &str) -> Order {
+    let rows = [Row::Order(id.to_owned())];
+    store.read(&rows).await.unwrap().order.unwrap()
+}
+
+/// The amounts of an account's entries in the ledger, in ascending order.
+pub(crate) async fn ledger(store: &Store, user: &str) -> Vec<Value> {
+    let sql = "SELECT * FROM ledger WHERE user_id = $1 ORDER BY amount";
+    let entries: Vec<Value> = store.select(sql, json!([user])).await.unwrap();
+    entries
+        .iter()
+        .map(|entry| entry["amount"].clone())
+        .collect()
 }
 
 /// Runs all checks on a store.
-async fn all(store: &dyn Store, second: &dyn Store) {
+async fn all(store: &Store, second: &Store) {
+    assert_eq!(store.totals().await.unwrap(), Totals::default());
     lost_updates_are_counted_exactly(store, second).await;
     fences::a_fenced_write_is_refused_below_the_highest_token(store).await;
     fences::callers_tokens_are_kept_apart_from_the_banks(store).await;
+    missing_rows_get_their_defaults(store).await;
     an_orders_version_shows_a_write_that_was_destroyed(store).await;
     a_write_is_refused_when_somebody_else_wrote(store).await;
     opening_again_refuses_what_was_read_before(store).await;
@@ -69,284 +112,193 @@ async fn all(store: &dyn Store, second: &dyn Store) {
     reports_come_and_go(store, second).await;
 }
 
-async fn lost_updates_are_counted_exactly(store: &dyn Store, second: &dyn Store) {
+async fn lost_updates_are_counted_exactly(store: &Store, second: &Store) {
+    let sums = |a: &Account| (a.balance, a.expected(), a.lost_updates(), a.applied);
+    let totals = |balance, expected, lost_updates| Totals {
+        balance,
+        expected,
+        lost_updates,
+    };
     let opened = store.open_account("lost", 1000).await.unwrap();
-    assert_eq!(
-        (opened.balance, opened.expected(), opened.lost_updates()),
-        (1000, 1000, 0)
-    );
+    assert_eq!(sums(&opened), (1000, 1000, 0, 0));
     // Three writers read the same values. The last write wins, so two are lost. A fourth one reads the current values,
     // and its write is not lost.
     for amount in [100, 50, 7] {
-        assert_eq!(
-            second.apply(take(&opened, amount, PLAIN)).await.unwrap(),
-            Outcome::Applied
-        );
+        apply(second, take(&opened, amount), PLAIN).await.unwrap();
     }
     let now = read(store, "lost").await;
-    assert_eq!(
-        (now.balance, now.expected(), now.lost_updates(), now.applied),
-        (993, 843, 2, 3)
-    );
-    store.apply(take(&now, 3, PLAIN)).await.unwrap();
-    let now = read(second, "lost").await;
-    assert_eq!(
-        (now.balance, now.expected(), now.lost_updates(), now.applied),
-        (990, 840, 2, 4)
-    );
-    assert_eq!(
-        store.ledger("lost").await.unwrap(),
-        (160, 4),
-        "the ledger has every acknowledged one"
-    );
-    assert_eq!(now.expected(), now.initial - 160);
-    let totals = store.totals().await.unwrap();
-    assert_eq!(
-        totals,
-        Totals {
-            balance: 990.0,
-            expected: 840.0,
-            lost_updates: 2.0
-        }
-    );
+    assert_eq!(sums(&now), (993, 843, 2, 3));
+    apply(store, take(&now, 3), PLAIN).await.unwrap();
+    assert_eq!(sums(&read(second, "lost").await), (990, 840, 2, 4));
+    assert_eq!(ledger(store, "lost").await, [3, 7, 50, 100]);
+    assert_eq!(store.totals().await.unwrap(), totals(990.0, 840.0, 2.0));
+
     let again = store.open_account("lost", 5).await.unwrap();
+    assert_eq!(sums(&again), (5, 5, 0, 0));
+    assert!(ledger(store, "lost").await.is_empty());
+    let after = store.totals().await.unwrap();
+    assert_eq!(after, totals(5.0, 5.0, 2.0), "a counter never goes back");
+}
+
+async fn missing_rows_get_their_defaults(store: &Store) {
+    let rows = [Row::Account("new".into()), Row::Order("new".into())];
+    store.add_missing(&rows).await.unwrap();
+    assert_eq!(read(store, "new").await.balance, 1000);
     assert_eq!(
-        (
-            again.lost_updates(),
-            again.applied,
-            store.ledger("lost").await.unwrap()
-        ),
-        (0, 0, (0, 0))
-    );
-    let totals = store.totals().await.unwrap();
-    assert_eq!(
-        totals,
-        Totals {
-            balance: 5.0,
-            expected: 5.0,
-            lost_updates: 2.0
-        },
-        "a counter never goes back"
+        json!(read_order(store, "new").await),
+        json!(Order::new("new"))
     );
 }
 
-async fn an_orders_version_shows_a_write_that_was_destroyed(store: &dyn Store) {
+async fn an_orders_version_shows_a_write_that_was_destroyed(store: &Store) {
     store.create_order(&order("versions", 1)).await.unwrap();
-    let read = store.order("versions").await.unwrap().unwrap();
+    let read = read_order(store, "versions").await;
     for _ in 0..2 {
-        let order = Some((read.clone(), "completed".to_owned(), PLAIN));
-        let change = Change {
-            account: None,
-            order,
-            mode: "none",
-            replica: String::new(),
-        };
-        assert_eq!(store.apply(change).await.unwrap(), Outcome::Applied);
+        apply(store, set(&read, "completed"), PLAIN).await.unwrap();
     }
-    assert_eq!(store.order("versions").await.unwrap().unwrap().version, 2);
+    assert_eq!(read_order(store, "versions").await.version, 2);
 }
 
-async fn a_write_is_refused_when_somebody_else_wrote(store: &dyn Store) {
+async fn a_write_is_refused_when_somebody_else_wrote(store: &Store) {
     let read_by_both = store.open_account("version", 100).await.unwrap();
-    assert_eq!(
-        store
-            .apply(take(&read_by_both, 1, UNCHANGED))
-            .await
-            .unwrap(),
-        Outcome::Applied
-    );
-    assert_eq!(
-        store
-            .apply(take(&read_by_both, 1, UNCHANGED))
-            .await
-            .unwrap(),
-        Outcome::Changed
-    );
+    apply(store, take(&read_by_both, 1), UNCHANGED)
+        .await
+        .unwrap();
+    let second = apply(store, take(&read_by_both, 1), UNCHANGED).await;
+    assert!(matches!(second, Err(StoreError::Changed)), "{second:?}");
     let now = read(store, "version").await;
     assert_eq!((now.balance, now.lost_updates()), (99, 0));
 }
 
-async fn opening_again_refuses_what_was_read_before(store: &dyn Store) {
+async fn opening_again_refuses_what_was_read_before(store: &Store) {
     let before = store.open_account("epoch", 100).await.unwrap();
     store.open_account("epoch", 500).await.unwrap();
-    assert_eq!(
-        store.apply(take(&before, 1, PLAIN)).await.unwrap(),
-        Outcome::Changed
-    );
+    let late = apply(store, take(&before, 1), PLAIN).await;
+    assert!(matches!(late, Err(StoreError::Changed)), "{late:?}");
     assert_eq!(read(store, "epoch").await.balance, 500);
 }
 
-async fn a_payment_is_whole_or_not_at_all(store: &dyn Store) {
+async fn a_payment_is_whole_or_not_at_all(store: &Store) {
     let account = store.open_account("pay", 100).await.unwrap();
     assert!(store.create_order(&order("pay", 10)).await.unwrap());
     assert!(!store.create_order(&order("pay", 20)).await.unwrap());
-    let order = store.order("pay").await.unwrap().unwrap();
+    let order = read_order(store, "pay").await;
     assert_eq!((order.amount, order.status.as_str()), (10, "pending"));
-    store.apply(pay(&account, &order, UNCHANGED)).await.unwrap();
+    apply(store, pay(&account, &order), UNCHANGED)
+        .await
+        .unwrap();
     let account = read(store, "pay").await;
     assert_eq!(account.balance, 90);
-    assert_eq!(
-        store.apply(pay(&account, &order, UNCHANGED)).await.unwrap(),
-        Outcome::Changed
-    );
+    // The account is current and is written first; the order has changed.
+    let again = apply(store, pay(&account, &order), UNCHANGED).await;
+    assert!(matches!(again, Err(StoreError::Changed)), "{again:?}");
     let account = read(store, "pay").await;
-    assert_eq!(
-        (
-            account.balance,
-            account.applied,
-            store.ledger("pay").await.unwrap()
-        ),
-        (90, 1, (10, 1))
-    );
-    assert_eq!(store.order("pay").await.unwrap().unwrap().status, "paid");
+    assert_eq!((account.balance, account.applied), (90, 1));
+    assert_eq!(ledger(store, "pay").await, [10]);
+    assert_eq!(read_order(store, "pay").await.status, "paid");
 }
 
-async fn a_locked_row_keeps_others_out(store: &dyn Store, second: &dyn Store) {
+async fn a_locked_row_keeps_others_out(store: &Store, second: &Store) {
     store.open_account("row", 100).await.unwrap();
     store.create_order(&order("row", 10)).await.unwrap();
-    let locked = store.lock(Some("row"), Some("row")).await.unwrap();
-    let held = locked.account().unwrap().clone();
-    assert_eq!(locked.order().unwrap().amount, 10);
-    let pause = Duration::from_millis(150);
-    let asked = clock::now();
-    let (first, other) = tokio::join!(
-        async {
-            tokio::time::sleep(pause).await;
-            locked.apply(take(&held, 30, PLAIN)).await
-        },
-        second.lock(Some("row"), None)
-    );
-    assert_eq!(first.unwrap(), Outcome::Applied);
-    assert!(asked.elapsed() >= pause);
-    let other = other.unwrap();
-    let seen = other.account().unwrap().clone();
-    assert_eq!(
-        seen.balance, 70,
-        "the second lock reads what the first one wrote"
-    );
-    other.apply(take(&seen, 20, PLAIN)).await.unwrap();
+    let rows = [Row::Account("row".into()), Row::Order("row".into())];
+    let first = store.begin().await.unwrap();
+    let held = first.lock(&rows).await.unwrap();
+    assert_eq!(held.order.unwrap().amount, 10);
+    let (pause, began) = (Duration::from_millis(150), clock::now());
+    let write = async {
+        tokio::time::sleep(pause).await;
+        first
+            .apply(&take(&held.account.unwrap(), 30), PLAIN)
+            .await
+            .unwrap();
+    };
+    let wait = async {
+        let other = second.begin().await.unwrap();
+        let seen = other.lock(&rows[..1]).await.unwrap().account.unwrap();
+        assert!(began.elapsed() >= pause);
+        assert_eq!(seen.balance, 70, "it reads what the first one wrote");
+        other.apply(&take(&seen, 20), PLAIN).await.unwrap();
+    };
+    tokio::join!(write, wait);
     let now = read(store, "row").await;
     assert_eq!((now.balance, now.lost_updates()), (50, 0));
-    assert!(
-        store
-            .lock(Some("nobody"), None)
-            .await
-            .unwrap()
-            .account()
-            .is_none()
-    );
 }
 
-async fn a_lock_that_is_dropped_wrote_nothing(store: &dyn Store, second: &dyn Store) {
+async fn a_lock_that_is_dropped_wrote_nothing(store: &Store, second: &Store) {
     store.open_account("drop", 100).await.unwrap();
-    drop(store.lock(Some("drop"), None).await.unwrap());
-    let again = tokio::time::timeout(Duration::from_secs(5), second.lock(Some("drop"), None))
-        .await
-        .unwrap()
-        .unwrap();
-    assert_eq!(again.account().unwrap().balance, 100);
-    drop(again);
+    let lock = async |store: &Store| {
+        let transaction = store.begin().await.unwrap();
+        transaction.lock(&account_row("drop")).await.unwrap()
+    };
+    lock(store).await;
+    let again = tokio::time::timeout(Duration::from_secs(5), lock(second)).await;
+    assert_eq!(again.unwrap().account.unwrap().balance, 100);
     store.open_account("drop", 50).await.unwrap();
     assert_eq!(read(second, "drop").await.balance, 50);
 }
 
-async fn sums_do_not_overflow(store: &dyn Store) {
+async fn sums_do_not_overflow(store: &Store) {
     let opened = store.open_account("much", i64::MAX).await.unwrap();
-    let refused = store
-        .apply(take(&opened, i64::MAX, PLAIN))
-        .await
-        .unwrap_err();
-    assert!(matches!(refused, StoreError::Overflow), "{refused:?}");
     let low = Account {
         balance: i64::MIN,
-        ..opened
+        ..opened.clone()
     };
-    assert!(matches!(
-        store.apply(take(&low, 1, PLAIN)).await,
-        Err(StoreError::Overflow)
-    ));
+    for change in [take(&opened, i64::MAX), take(&low, 1)] {
+        let refused = apply(store, change, PLAIN).await;
+        assert!(matches!(refused, Err(StoreError::Overflow)), "{refused:?}");
+    }
     store.totals().await.unwrap();
     // In a different millisecond than the accounts before, because the newest account is checked below.
     tokio::time::sleep(Duration::from_millis(2)).await;
     store.open_account("much", 0).await.unwrap();
 }
 
-async fn reports_come_and_go(store: &dyn Store, second: &dyn Store) {
-    let age = Duration::from_secs(20);
-    store.announce("b", "{\"n\":1}").await.unwrap();
-    second.announce("a", "{\"n\":2}").await.unwrap();
-    store.announce("b", "{\"n\":3}").await.unwrap();
-    assert_eq!(
-        second.reports(age).await.unwrap(),
-        ["{\"n\":2}", "{\"n\":3}"]
-    );
+async fn reports_come_and_go(store: &Store, second: &Store) {
+    store.announce("b", &json!(1)).await.unwrap();
+    second.announce("a", &json!(2)).await.unwrap();
+    store.announce("b", &json!(3)).await.unwrap();
+    assert_eq!(second.reports(20_000).await.unwrap(), [2, 3]);
     store.withdraw("a").await.unwrap();
-    assert_eq!(second.reports(age).await.unwrap(), ["{\"n\":3}"]);
+    assert_eq!(second.reports(20_000).await.unwrap(), [3]);
     tokio::time::sleep(Duration::from_millis(20)).await;
-    assert!(
-        store
-            .reports(Duration::from_millis(5))
-            .await
-            .unwrap()
-            .is_empty(),
-        "too old"
-    );
+    assert!(store.reports(5).await.unwrap().is_empty(), "too old");
     let newest = store.newest_accounts(2).await.unwrap();
     assert_eq!(newest.len(), 2);
     assert_eq!(newest[0].user_id, "much", "{newest:?}");
 }
 
-#[tokio::test]
-async fn sqlite_keeps_the_books() {
-    let dir = tempfile::tempdir().unwrap();
-    let open = || async {
-        store::open(&books(dir.path()), &Options::default())
-            .await
-            .unwrap()
-    };
-    all(&*open().await, &*open().await).await;
+/// Opens a new store twelve times at once, as replicas do, and runs all checks on two of them.
+async fn keeps_the_books(url: &str) {
+    let opening = (0..12).map(|_| open(url, None));
+    let stores = futures::future::try_join_all(opening).await.unwrap();
+    all(&stores[0], &stores[1]).await;
 }
 
 #[tokio::test]
-async fn sqlite_can_be_opened_concurrently() {
+async fn sqlite_keeps_the_books() {
     let dir = tempfile::tempdir().unwrap();
-    let opening =
-        (0..12).map(|_| async { store::open(&books(dir.path()), &Options::default()).await });
-    for opened in futures::future::join_all(opening).await {
-        opened.unwrap();
-    }
+    keeps_the_books(&books(dir.path())).await;
 }
 
 #[tokio::test]
 async fn postgres_keeps_the_books() {
     let server = Server::start().await;
-    let open = || async {
-        store::open(&server.url("disable"), &Options::default())
-            .await
-            .unwrap()
-    };
-    let (one, two) = tokio::join!(open(), open());
-    all(&*one, &*two).await;
+    keeps_the_books(&server.url("disable")).await;
 }
 
 #[tokio::test]
 async fn postgres_is_reached_by_tls_only_when_its_certificate_is_trusted() {
     let (server, certificate) = Server::start_tls().await;
-    let trusting = Options {
-        ca_file: Some(certificate),
-        ..Options::default()
-    };
-    let store = store::open(&server.url("require"), &trusting)
-        .await
-        .unwrap();
+    let trusted = Some(certificate.as_path());
+    let store = open(&server.url("require"), trusted).await.unwrap();
     assert_eq!(store.open_account("tls", 5).await.unwrap().balance, 5);
-    for (url, options) in [
-        (server.url("require"), Options::default()),
-        (server.url("prefer"), Options::default()),
-        (server.url("disable"), trusting),
-    ] {
-        let error = store::open(&url, &options).await.unwrap_err();
-        assert_eq!(error.category(), "unreachable", "{url}: {error}");
+    for (mode, ca_file) in [("require", None), ("prefer", None), ("disable", trusted)] {
+        let error = open(&server.url(mode), ca_file).await.err().unwrap();
+        assert!(
+            matches!(error, StoreError::Unreachable(_)),
+            "{mode}: {error}"
+        );
     }
 }
 
@@ -378,25 +330,16 @@ async fn an_unavailable_store_is_reported_without_its_password() {
         "postgres://ann:hidden@[bad/bank",
         "mysql://ann:hidden@h/b",
     ] {
-        let error = store::open(url, &Options::default()).await.unwrap_err();
+        let error = open(url, None).await.err().unwrap();
         let shown = format!("{error} {error:?}");
         assert!(!shown.contains("hidden"), "{shown}");
-        assert_eq!(
-            error.category(),
-            if url.contains("127") {
-                "unreachable"
-            } else {
-                "config"
-            }
-        );
+        match error {
+            StoreError::Unreachable(_) if url.contains("127") => {}
+            StoreError::Url if !url.contains("127") => {}
+            other => panic!("{url}: {other}"),
+        }
     }
-    let dir = tempfile::tempdir().unwrap();
-    let options = Options {
-        ca_file: Some(dir.path().join("none.pem")),
-        ..Options::default()
-    };
-    let error = store::open("postgres://ann@127.0.0.1:1/bank", &options)
-        .await
-        .unwrap_err();
-    assert_eq!(error.category(), "config");
+    let missing = Some(Path::new("/nowhere/none.pem"));
+    let error = open("postgres://ann@127.0.0.1:1/bank", missing).await.err();
+    assert!(matches!(error, Some(StoreError::CaFile(_))), "{error:?}");
 }

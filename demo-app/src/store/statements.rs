@@ -1,0 +1,51 @@
+//! The longer SQL statements. SQLite and Postgres both understand each of them.
+
+pub(super) const TABLES: &str = "
+CREATE TABLE IF NOT EXISTS accounts (
+    user_id TEXT PRIMARY KEY, initial BIGINT NOT NULL, balance BIGINT NOT NULL, deducted BIGINT NOT NULL DEFAULT 0,
+    applied BIGINT NOT NULL DEFAULT 0, reflected BIGINT NOT NULL DEFAULT 0, lost_before BIGINT NOT NULL DEFAULT 0,
+    version BIGINT NOT NULL DEFAULT 1, epoch BIGINT NOT NULL DEFAULT 1, last_token BIGINT NOT NULL DEFAULT 0,
+    opened_at BIGINT NOT NULL, caller_token BIGINT NOT NULL DEFAULT 0);
+CREATE TABLE IF NOT EXISTS ledger (
+    user_id TEXT NOT NULL, amount BIGINT NOT NULL, balance_read BIGINT NOT NULL, balance_written BIGINT NOT NULL,
+    order_id TEXT, token BIGINT, mode TEXT NOT NULL, replica TEXT NOT NULL, at BIGINT NOT NULL);
+CREATE INDEX IF NOT EXISTS ledger_of_user ON ledger (user_id);
+CREATE TABLE IF NOT EXISTS orders (
+    id TEXT PRIMARY KEY, amount BIGINT NOT NULL, status TEXT NOT NULL, version BIGINT NOT NULL DEFAULT 1,
+    last_token BIGINT NOT NULL DEFAULT 0, caller_token BIGINT NOT NULL DEFAULT 0, user_id TEXT NOT NULL);
+CREATE TABLE IF NOT EXISTS replicas (name TEXT PRIMARY KEY, seen_at BIGINT NOT NULL, report TEXT NOT NULL)";
+
+pub(super) const ADD_ACCOUNT: &str = "
+INSERT INTO accounts (user_id, initial, balance, opened_at) VALUES ($1, $2, $2, $3) ON CONFLICT (user_id) DO NOTHING";
+
+/// `lost_before` keeps the lost updates from before a reset, because their metric is a counter.
+pub(super) const OPEN_ACCOUNT: &str = "
+INSERT INTO accounts AS a (user_id, initial, balance, opened_at) VALUES ($1, $2, $2, $3)
+ON CONFLICT (user_id) DO UPDATE SET initial = $2, balance = $2, opened_at = $3, deducted = 0, applied = 0, reflected = 0,
+    lost_before = a.lost_before + a.applied - a.reflected, version = a.version + 1, epoch = a.epoch + 1
+RETURNING *";
+
+pub(super) const CREATE_ORDER: &str = "
+INSERT INTO orders (id, user_id, amount, status, last_token, caller_token) VALUES ($1, $2, $3, 'pending', $4, $5)
+ON CONFLICT (id) DO NOTHING RETURNING id";
+
+/// The assignments and the condition of a fenced update of an account.
+pub(super) const DEDUCT: (&str, &str) = (
+    "balance = $4, reflected = $5, applied = applied + 1, deducted = deducted + $6, version = version + 1",
+    "epoch = $7",
+);
+
+/// The same for an order.
+pub(super) const SET_STATUS: (&str, &str) = ("status = $4, version = $5", "TRUE");
+
+pub(super) const ENTER: &str = "
+INSERT INTO ledger (user_id, amount, balance_read, balance_written, order_id, token, mode, replica, at)
+VALUES ($1, $2, $3, $4, $5, $6, $7, $8, $9)";
+
+/// Floating-point sums cannot overflow.
+pub(super) const TOTALS: &str = "
+SELECT COALESCE(SUM(CAST(balance AS FLOAT)), 0) AS balance, COALESCE(SUM(CAST(initial - deducted AS FLOAT)), 0) AS expected,
+    COALESCE(SUM(CAST(lost_before + applied - reflected AS FLOAT)), 0) AS lost_updates FROM accounts";
+
+pub(super) const ANNOUNCE: &str = "
+INSERT INTO replicas (name, seen_at, report) VALUES ($1, $2, $3) ON CONFLICT (name) DO UPDATE SET seen_at = $2, report = $3";
