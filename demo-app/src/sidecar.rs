@@ -125,7 +125,7 @@ async fn check(program: &Path, policies: &Path, option: &str) -> Result<(), Comm
     }
     let verdict = [output.stdout, output.stderr].concat();
     Err(CommandError::Usage(format!(
-        "{option}: the sidecar refuses the policy that was made of it:\n{}",
+        "{option}: the sidecar refuses the resulting policy:\n{}",
         String::from_utf8_lossy(&verdict).trim_end()
     )))
 }

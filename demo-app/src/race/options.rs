@@ -12,15 +12,15 @@ use crate::units::parse_duration;
 #[derive(Debug, Clone, Args)]
 #[command(after_help = "\
 EXAMPLES
-  pawl-demo race                                          # no server needed: locks in the sidecar's memory
+  pawl-demo race                                          # needs no server
   pawl-demo race --backend redis://localhost:6379
   pawl-demo race --backend redlock:localhost:6379,localhost:6380,localhost:6381
   pawl-demo race --backend postgres://me@localhost/app    # advisory locks; ?mode=Row for rows
   pawl-demo race --serve                                  # and leave the live page up
 
 Prints a table, and writes race.json, race.svg and the children's logs into --out.
-Exits 1 when a lock mode lost an update, and also when the unlocked mode did not lose one, since then the race has
-shown nothing. --backend becomes a policy file for the sidecars; a password in it goes into a file that only they read.
+Exits 1 when a lock mode lost an update, and also when the unlocked mode did not lose one.
+--backend becomes a policy file; a password in it goes into a file that only the sidecars read.
 docs/demos.md shows crashes, late writes, queues and a Redlock that loses nodes.")]
 pub struct Options {
     /// Where locks are stored: memory, redis://…, redlock:A,B,C, sentinel:NAME@A,B,C, cluster:A,B,C, etcd://A,B,C, postgres://… or zookeeper://A,B,C

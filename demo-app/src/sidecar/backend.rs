@@ -74,7 +74,9 @@ impl Backend {
 
     fn redis(&mut self, url: &str) -> Value {
         let (scheme, rest) = url.split_once("://").unwrap_or(("redis", url));
-        json!({ "url": format!("{scheme}://{}", self.take_login(rest)) })
+        let rest = self.take_login(rest);
+        let (server, database) = rest.split_at(rest.find('/').unwrap_or(rest.len()));
+        json!({ "url": format!("{scheme}://{}{database}", with_port(server, 6379)) })
     }
 
     fn redlock(&mut self, nodes: &str) -> Value {
@@ -123,14 +125,17 @@ impl Backend {
 
 /// Splits `HOST[:PORT],…`, and adds missing ports.
 fn servers(list: &str, default_port: u16) -> Vec<String> {
-    let with_port = |server: &str| {
-        if server.contains(':') && !server.ends_with(']') {
-            server.to_owned()
-        } else {
-            format!("{server}:{default_port}")
-        }
-    };
-    list.split(',').map(with_port).collect()
+    list.split(',')
+        .map(|server| with_port(server, default_port))
+        .collect()
+}
+
+fn with_port(server: &str, default_port: u16) -> String {
+    if server.contains(':') && !server.ends_with(']') {
+        server.to_owned()
+    } else {
+        format!("{server}:{default_port}")
+    }
 }
 
 #[cfg(test)]
@@ -140,7 +145,7 @@ mod tests {
     #[test]
     fn every_spelling_becomes_the_backend_of_a_policy() {
         let policy = |backend: Backend| json!({ (backend.kind): backend.spec });
-        let redlock = json!({"redlock": {"nodes": [{"url": "redis://a:1"}, {"url": "rediss://b:2"}, {"url": "redis://c"}]}});
+        let redlock = json!({"redlock": {"nodes": [{"url": "redis://a:1"}, {"url": "rediss://b:2"}, {"url": "redis://c:6379"}]}});
         let expected = json!({
             "memory": {"memory": {}},
             "rediss://[::1]:7000/3": {"redis": {"url": "rediss://[::1]:7000/3"}},
@@ -156,7 +161,7 @@ mod tests {
             assert_eq!(&policy(Backend::parse(text).unwrap()), expected, "{text}");
         }
         assert_eq!(policy(Backend::of_redis("a:1,rediss://b:2,c")), redlock);
-        let one = json!({"redis": {"url": "redis://h"}});
+        let one = json!({"redis": {"url": "redis://h:6379"}});
         assert_eq!(policy(Backend::of_redis("h")), one);
         for unknown in ["", "mysql://h", "redis:h:1", "sentinel:a,b", "memory:1"] {
             assert!(Backend::parse(unknown).is_err(), "{unknown}");

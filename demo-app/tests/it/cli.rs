@@ -2,7 +2,7 @@
 
 use std::net::TcpListener;
 
-use crate::support::{demo, output, script};
+use crate::support::{demo, output, script, sidecar_program};
 
 async fn run(arguments: &[&str]) -> (i32, String, String) {
     finish(demo(arguments)).await
@@ -137,6 +137,32 @@ async fn wrong_usage_exits_with_64_and_says_why() {
             "{arguments:?}: {words} is missing in\n{err}"
         );
         assert!(!err.contains("hidden"), "{err}");
+    }
+}
+
+/// The demo rewrites `--backend` without checking it, so only the sidecar can show that the result is valid.
+#[tokio::test]
+async fn the_sidecar_accepts_every_spelling_of_a_backend() {
+    let dir = tempfile::tempdir().unwrap();
+    let out = dir.path().to_str().unwrap();
+    let real = sidecar_program().display().to_string();
+    // The script checks policies but does not serve them, so the race ends before it needs a server.
+    let only_checks = format!("[ \"$1\" = --check ] && exec '{real}' \"$@\"");
+    let only_checks = script(dir.path(), &only_checks);
+    for backend in [
+        "redis://h",
+        "rediss://ann:secret@[::1]:7000/3",
+        "redlock:a,redis://:secret@b/0,c:7000",
+        "sentinel:main@a,b:5000",
+        "cluster:a,[::1]",
+        "postgres://ann@h/app",
+        "postgresql://ann:secret@h:6432/app?mode=row",
+        "etcd://ann:secret@a,b:1/",
+        "zookeeper://a,b:1/locks",
+    ] {
+        let arguments = ["race", "--out", out, "--sidecar-bin", &only_checks];
+        let (_, _, err) = run(&[&arguments[..], &["--backend", backend]].concat()).await;
+        assert!(err.contains("sidecar 1 did not start"), "{backend}: {err}");
     }
 }
 
