@@ -73,14 +73,21 @@ impl LogArgs {
     /// # Errors
     /// [`ConfigError`] for the one that is invalid.
     pub fn check(&self) -> Result<(LogFormat, LogFilter), ConfigError> {
-        let format = self
-            .log_format
-            .parse()
-            .map_err(|_| ConfigError::new(LOG_FORMAT, "no such format", "give text or json"))?;
-        let filter = self.log_level.parse().map_err(|error| {
+        let format = match self.log_format.as_str() {
+            "text" => LogFormat::Text,
+            "json" => LogFormat::Json,
+            _ => {
+                return Err(ConfigError::new(
+                    LOG_FORMAT,
+                    "no such format",
+                    "give text or json",
+                ));
+            }
+        };
+        let filter = self.log_level.parse().map_err(|error: String| {
             let remedy =
                 "give error, warn, info, debug or trace, or a list such as info,hyper=debug";
-            ConfigError::new(LOG_LEVEL, format!("{error}"), remedy)
+            ConfigError::new(LOG_LEVEL, error, remedy)
         })?;
         Ok((format, filter))
     }

@@ -166,12 +166,6 @@ impl ClockHand {
         self.0
             .send_modify(|shown| *shown = shown.saturating_add(nanos(by)));
     }
-
-    /// Moves the clock ahead to `at`. A clock that is already later does not change.
-    pub fn advance_to(&self, at: Instant) {
-        self.0
-            .send_modify(|shown| *shown = (*shown).max(at.as_nanos()));
-    }
 }
 
 /// A wall time in UTC, displayed as RFC 3339 with milliseconds: `2026-01-01T00:00:00.000Z`.
@@ -309,7 +303,6 @@ mod tests {
         );
         hand.advance(Duration::from_millis(1));
         sleeper.join_next().await.unwrap().unwrap();
-        hand.advance_to(start);
         assert_eq!(clock.now().saturating_since(start), Duration::from_secs(10));
     }
 

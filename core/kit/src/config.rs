@@ -69,11 +69,6 @@ impl ConfigError {
         }
     }
 
-    /// The setting at fault.
-    pub const fn setting(&self) -> Setting {
-        self.setting
-    }
-
     /// Prints the error to standard error and returns exit code 64 for `main`.
     pub fn report(&self, program: &str) -> ExitCode {
         eprintln!("{program}: {self}\nTry '{program} --help' for all settings.");
@@ -91,22 +86,6 @@ pub fn address(setting: Setting, text: &str) -> Result<SocketAddr, ConfigError> 
             "give IP:PORT, such as 127.0.0.1:4600 or [::1]:4600",
         )
     })
-}
-
-/// Reads a number from the environment. Returns `default` if the variable is unset or empty.
-pub fn env_number<T>(
-    setting: Setting,
-    default: T,
-    range: RangeInclusive<T>,
-) -> Result<T, ConfigError>
-where
-    T: FromStr + PartialOrd + fmt::Display,
-{
-    match std::env::var_os(setting.env) {
-        None => Ok(default),
-        Some(text) if text.is_empty() => Ok(default),
-        Some(text) => number(setting, &text.to_string_lossy(), range),
-    }
 }
 
 /// Parses a whole number in `range`.
@@ -216,16 +195,6 @@ mod tests {
     }
 
     #[test]
-    fn a_number_from_the_environment_is_checked_and_has_a_default() {
-        // `PATH` is always set and is not a number.
-        assert!(env_number(Setting::env("PATH"), 5, 1..=10).is_err());
-        assert_eq!(
-            env_number(Setting::env("PAWL_TEST_NOT_SET"), 5, 1..=10),
-            Ok(5)
-        );
-    }
-
-    #[test]
     fn the_first_name_that_is_set_is_the_identity() {
         const POD: Setting = Setting::env("POD_NAME");
         let among = |given: Option<&str>, pod: Option<&str>| {
@@ -238,7 +207,7 @@ mod tests {
         assert_eq!(among(Some(""), Some("b")), Some(Ok("b".to_owned())));
         assert_eq!(among(None, None), None);
         for bad in ["a b", "a\nb", "ü", &"x".repeat(254)] {
-            assert_eq!(among(None, Some(bad)).unwrap().unwrap_err().setting(), POD);
+            assert_eq!(among(None, Some(bad)).unwrap().unwrap_err().setting, POD);
         }
         assert_eq!(identity(LISTEN, Some("me")), Ok("me".to_owned()));
         assert!(identity(LISTEN, None).is_ok(), "this host has a name");

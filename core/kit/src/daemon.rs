@@ -25,6 +25,6 @@ pub async fn run<E: Display>(
             eprintln!("{}: {error}", options.service);
         }
     }
-    telemetry.shutdown().await;
+    telemetry.shutdown();
     ExitCode::from(u8::from(ended.is_err()))
 }

@@ -43,19 +43,13 @@ pub enum Phase {
 }
 
 /// Starts the drain. Clones start the same one, and it also starts when all clones have been dropped.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub struct Drain(watch::Sender<Phase>);
-
-impl Default for Drain {
-    fn default() -> Self {
-        Self::new()
-    }
-}
 
 impl Drain {
     /// A drain that has not begun.
     pub fn new() -> Self {
-        Self(watch::Sender::new(Phase::Running))
+        Self::default()
     }
 
     /// A signal that reports the progress of this drain.

@@ -5,7 +5,7 @@
 //! # Invariants
 //! * No task is detached: each has an owner that waits for it ([`drain::Tasks`]). A function that needs a background
 //!   task returns the future to its caller instead of spawning it.
-//! * Everything is bounded: connections, bodies, files, queues, label values.
+//! * Everything is bounded: connections, bodies, files, queues.
 //! * No secret is in a log line, an error text or a `Debug` output ([`secrets::Secret`]).
 //! * Only [`clock`] reads a clock that lock decisions depend on.
 //!

@@ -1,24 +1,17 @@
-//! Prometheus metrics: the registry that every daemon starts with, histogram buckets, and labels with a bounded number
-//! of values.
-
-use std::borrow::Cow;
-use std::collections::BTreeSet;
+//! Prometheus metrics: the registry that every daemon starts with, and histogram buckets.
 
 use prometheus::core::Collector;
 use prometheus::{IntGaugeVec, Opts, Registry};
 
 mod process;
 
-pub use process::ProcessCollector;
+use process::ProcessCollector;
 
 /// Bucket bounds for lock and backend latencies, in seconds: 0.25 ms to 60 s.
 pub const LATENCY_BUCKETS: [f64; 17] = [
     0.000_25, 0.000_5, 0.001, 0.002_5, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0,
     10.0, 30.0, 60.0,
 ];
-
-/// The value that [`BoundedLabel::of`] returns for an unknown value.
-pub const OTHER: &str = "other";
 
 /// The labels of `pawl_build_info`.
 #[derive(Clone, Copy, Debug)]
@@ -60,35 +53,9 @@ pub fn register<C: Collector + Clone + 'static>(
     Ok(metric)
 }
 
-/// A label with a fixed set of values. All others count as [`OTHER`], so that no input can create a new series.
-#[derive(Clone, Debug)]
-pub struct BoundedLabel(BTreeSet<Cow<'static, str>>);
-
-impl BoundedLabel {
-    /// The largest number of values; further ones count as [`OTHER`].
-    pub const MAX_VALUES: usize = 1024;
-
-    /// A label with the first [`BoundedLabel::MAX_VALUES`] of these values.
-    pub fn new<V: Into<Cow<'static, str>>>(values: impl IntoIterator<Item = V>) -> Self {
-        Self(
-            values
-                .into_iter()
-                .map(Into::into)
-                .take(Self::MAX_VALUES)
-                .collect(),
-        )
-    }
-
-    /// Returns `value` if it is one of the label's values, else [`OTHER`].
-    pub fn of<'a>(&self, value: &'a str) -> &'a str {
-        if self.0.contains(value) { value } else { OTHER }
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use prometheus::{Encoder, TextEncoder};
-    use proptest::prelude::*;
 
     use super::*;
 
@@ -135,24 +102,5 @@ mod tests {
     fn buckets_climb_from_a_quarter_millisecond_to_a_minute() {
         assert!(LATENCY_BUCKETS.is_sorted_by(|a, b| a < b));
         assert_eq!((LATENCY_BUCKETS[0], LATENCY_BUCKETS[16]), (0.000_25, 60.0));
-    }
-
-    proptest! {
-        #[test]
-        fn no_input_creates_a_new_label_value(known in proptest::collection::vec("[a-c]{1,2}", 0..6), value in "[a-e]{1,2}") {
-            let label = BoundedLabel::new(known.clone());
-            let expected = if known.contains(&value) { value.as_str() } else { OTHER };
-            prop_assert_eq!(label.of(&value), expected);
-        }
-    }
-
-    #[test]
-    fn a_label_has_at_most_its_maximum_of_values() {
-        let values = (0..2 * BoundedLabel::MAX_VALUES).map(|n| n.to_string());
-        let label = BoundedLabel::new(values);
-        let known = (0..2 * BoundedLabel::MAX_VALUES)
-            .filter(|n| label.of(&n.to_string()) != OTHER)
-            .count();
-        assert_eq!(known, BoundedLabel::MAX_VALUES);
     }
 }

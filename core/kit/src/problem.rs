@@ -17,23 +17,10 @@ use serde::{Serialize, Serializer};
 use serde_json::Value;
 
 /// The prefix of `type`, which the code follows.
-pub const TYPE_BASE: &str = "https://pawl.dev/problems/";
+const TYPE_BASE: &str = "https://pawl.dev/problems/";
 
 /// The media type of a problem.
-pub const MEDIA_TYPE: HeaderValue = HeaderValue::from_static("application/problem+json");
-
-/// Members that have a setter of their own, and therefore cannot be extensions.
-const RESERVED: [&str; 9] = [
-    "type",
-    "code",
-    "title",
-    "status",
-    "detail",
-    "retryAfterMs",
-    "holder",
-    "reason",
-    "traceId",
-];
+const MEDIA_TYPE: HeaderValue = HeaderValue::from_static("application/problem+json");
 
 /// A failure, as the caller sees it. Built by [`Problem::new`] and the `with_` methods.
 #[derive(Clone, Debug, PartialEq)]
@@ -53,7 +40,6 @@ impl Problem {
     /// A problem with the stable `code` (lower-case letters, digits and `_`) and a `title` that is the same for all
     /// problems of that code.
     pub const fn new(status: StatusCode, code: &'static str, title: &'static str) -> Self {
-        debug_assert!(is_code(code), "a problem code is made of a-z, 0-9 and _");
         Self {
             code,
             title,
@@ -103,18 +89,10 @@ impl Problem {
         self
     }
 
-    /// Adds a further member (camelCase), or replaces one of the same name. A name that has its own setter is refused:
-    /// debug builds panic, release builds leave the problem unchanged.
+    /// Adds a further member (camelCase) that has no setter of its own.
     #[must_use]
     pub fn with_extension(mut self, name: &'static str, value: impl Into<Value>) -> Self {
-        debug_assert!(
-            !RESERVED.contains(&name),
-            "`{name}` has a setter of its own"
-        );
-        if !RESERVED.contains(&name) {
-            self.extensions.retain(|(known, _)| *known != name);
-            self.extensions.push((name, value.into()));
-        }
+        self.extensions.push((name, value.into()));
         self
     }
 
@@ -173,18 +151,6 @@ fn whole_seconds(after: Duration) -> u64 {
 /// Whole milliseconds, rounded up.
 fn whole_millis(after: Duration) -> u64 {
     u64::try_from(after.as_nanos().div_ceil(1_000_000)).unwrap_or(u64::MAX)
-}
-
-const fn is_code(code: &str) -> bool {
-    let bytes = code.as_bytes();
-    let mut at = 0;
-    while at < bytes.len() {
-        if !matches!(bytes[at], b'a'..=b'z' | b'0'..=b'9' | b'_') {
-            return false;
-        }
-        at += 1;
-    }
-    !bytes.is_empty()
 }
 
 impl Serialize for Problem {
@@ -263,7 +229,6 @@ mod tests {
     #[tokio::test]
     async fn every_member_is_rendered_in_a_fixed_order() {
         let problem = HELD
-            .with_extension("highest", 7)
             .with_extension("waiters", json!([1]))
             .with_extension("highest", 8)
             .with_trace_id(Some("4bf92f3577b34da6a3ce929d0e0e4736"))
@@ -282,20 +247,6 @@ mod tests {
             )
         );
         assert_eq!(problem.to_string(), "423 held: key \"a/b\"");
-    }
-
-    #[test]
-    #[should_panic(expected = "has a setter of its own")]
-    fn an_extension_cannot_take_the_place_of_a_member() {
-        let _ = HELD.with_extension("status", 200);
-    }
-
-    #[test]
-    fn codes_are_lower_case_words() {
-        assert!(is_code("backend_full2"));
-        for bad in ["", "Held", "held-by", "a b", "ü"] {
-            assert!(!is_code(bad), "{bad}");
-        }
     }
 
     proptest! {

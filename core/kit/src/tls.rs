@@ -150,22 +150,9 @@ pub fn provider() -> Arc<CryptoProvider> {
     Arc::clone(PROVIDER.get_or_init(|| Arc::new(rustls::crypto::ring::default_provider())))
 }
 
-/// Makes [`provider`] the default of the process, for drivers that use the default. May be called any number of times;
-/// an existing default is kept.
-pub fn install_provider() {
-    if CryptoProvider::get_default().is_none() {
-        // An error means that another thread has installed the same provider first.
-        let _ = CryptoProvider::install_default(provider().as_ref().clone());
-    }
-}
-
-/// The TLS configuration of a policy, built from its files, and their PEM for drivers that build their own
-/// configuration.
-#[derive(Clone)]
+/// The TLS configuration of a policy, built from its files.
 pub struct TlsMaterial {
     config: Arc<ClientConfig>,
-    authorities_pem: Option<Secret>,
-    client_pem: Option<(Secret, Secret)>,
     fingerprint: Fingerprint,
 }
 
@@ -175,35 +162,22 @@ impl TlsMaterial {
     /// # Errors
     /// Each error names the file and the problem.
     pub fn build(tls: &ClientTls, secrets: &Secrets) -> Result<Self, TlsError> {
-        let authorities_pem = match tls.authorities {
-            Authorities::System => None,
-            Authorities::File => Some(secrets.require(SecretFile::Authorities)?.clone()),
+        let pem = |file| {
+            let (text, path) = (secrets.require(file)?.clone(), secrets.path(file));
+            Ok::<_, TlsError>(Pem { text, path })
         };
-        let client_pem = if tls.client_certificate {
-            let certificate = secrets.require(SecretFile::Certificate)?.clone();
-            Some((certificate, secrets.require(SecretFile::Key)?.clone()))
+        let roots = match tls.authorities {
+            Authorities::System => Roots::system()?,
+            Authorities::File => Roots::read(&pem(SecretFile::Authorities)?)?,
+        };
+        let pair = if tls.client_certificate {
+            Some((pem(SecretFile::Certificate)?, pem(SecretFile::Key)?))
         } else {
             None
         };
-
-        let roots = match &authorities_pem {
-            None => Roots::system()?,
-            Some(pem) => Roots::read(pem, &secrets.path(SecretFile::Authorities))?,
-        };
-        let paths = (
-            secrets.path(SecretFile::Certificate),
-            secrets.path(SecretFile::Key),
-        );
-        let pair = client_pem
-            .as_ref()
-            .map(|(certificate, key)| ((certificate, &*paths.0), (key, &*paths.1)));
-        let config = configure(roots, tls.server_name.as_ref(), pair)?;
-        let fingerprint = fingerprint(tls, secrets);
         Ok(Self {
-            config,
-            authorities_pem,
-            client_pem,
-            fingerprint,
+            config: configure(roots, tls.server_name.as_ref(), pair)?,
+            fingerprint: fingerprint(tls, secrets),
         })
     }
 
@@ -212,30 +186,16 @@ impl TlsMaterial {
         Arc::clone(&self.config)
     }
 
-    /// The certificate authorities as PEM, for a driver that builds its own configuration; `None` for the system's.
-    pub fn authorities_pem(&self) -> Option<&Secret> {
-        self.authorities_pem.as_ref()
-    }
-
-    /// The client's certificate chain and key as PEM, for a driver that builds its own configuration.
-    pub fn client_pem(&self) -> Option<(&Secret, &Secret)> {
-        self.client_pem
-            .as_ref()
-            .map(|(certificate, key)| (certificate, key))
-    }
-
     /// A value that changes with the files that this was built from. Connections with an older value must be replaced.
     pub fn fingerprint(&self) -> Fingerprint {
         self.fingerprint
     }
 }
 
+/// Without the configuration, which contains a private key.
 impl fmt::Debug for TlsMaterial {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("TlsMaterial")
-            .field("own_authorities", &self.authorities_pem.is_some())
-            .field("client_certificate", &self.client_pem.is_some())
-            .finish_non_exhaustive()
+        f.write_str("TlsMaterial(..)")
     }
 }
 
@@ -253,7 +213,10 @@ fn fingerprint(tls: &ClientTls, secrets: &Secrets) -> Fingerprint {
 }
 
 /// A PEM text and the path of its file.
-type Pem<'a> = (&'a Secret, &'a Path);
+struct Pem {
+    text: Secret,
+    path: PathBuf,
+}
 
 /// Whose signature counts, and the certificates themselves where a policy names them.
 struct Roots {
@@ -264,7 +227,7 @@ struct Roots {
 fn configure(
     roots: Roots,
     server_name: Option<&ServerName<'static>>,
-    pair: Option<(Pem<'_>, Pem<'_>)>,
+    pair: Option<(Pem, Pem)>,
 ) -> Result<Arc<ClientConfig>, TlsError> {
     let Roots { store, trusted } = roots;
     let store = Arc::new(store);
@@ -288,16 +251,13 @@ fn configure(
     };
     let config = match pair {
         None => builder.with_no_client_auth(),
-        Some((certificate, key)) => {
-            let chain = certificates(certificate.0, certificate.1)?;
-            builder
-                .with_client_auth_cert(chain, private_key(key.0, key.1)?)
-                .map_err(|source| TlsError::Pair {
-                    certificate: certificate.1.to_owned(),
-                    key: key.1.to_owned(),
-                    source,
-                })?
-        }
+        Some((certificate, key)) => builder
+            .with_client_auth_cert(certificate.certificates()?, key.private_key()?)
+            .map_err(|source| TlsError::Pair {
+                certificate: certificate.path,
+                key: key.path,
+                source,
+            })?,
     };
     Ok(Arc::new(config))
 }
@@ -306,21 +266,17 @@ fn configure(
 /// and key.
 pub(crate) fn config_from_files(
     authorities: Option<&Path>,
-    pair: Option<(&Path, &Path)>,
+    pair: Option<&(PathBuf, PathBuf)>,
 ) -> Result<Arc<ClientConfig>, TlsError> {
     let roots = match authorities {
         None => Roots::system()?,
-        Some(path) => Roots::read(&Secret::read(path)?, path)?,
+        Some(path) => Roots::read(&Pem::read(path)?)?,
     };
-    let Some((certificate, key)) = pair else {
-        return configure(roots, None, None);
+    let pair = match pair {
+        None => None,
+        Some((certificate, key)) => Some((Pem::read(certificate)?, Pem::read(key)?)),
     };
-    let (chain_pem, key_pem) = (Secret::read(certificate)?, Secret::read(key)?);
-    configure(
-        roots,
-        None,
-        Some(((&chain_pem, certificate), (&key_pem, key))),
-    )
+    configure(roots, None, pair)
 }
 
 /// The certificate authorities that the system trusts, or those of the web if it has none. Invalid certificates are skipped, as
@@ -328,7 +284,7 @@ pub(crate) fn config_from_files(
 ///
 /// # Errors
 /// If the environment names authorities, and there is none.
-pub fn system_roots() -> Result<RootCertStore, TlsError> {
+fn system_roots() -> Result<RootCertStore, TlsError> {
     let is_set = |name| std::env::var_os(name).is_some_and(|value| !value.is_empty());
     let is_chosen = is_set("SSL_CERT_FILE") || is_set("SSL_CERT_DIR");
     roots_among(rustls_native_certs::load_native_certs(), is_chosen)
@@ -358,14 +314,14 @@ impl Roots {
         })
     }
 
-    fn read(pem: &Secret, path: &Path) -> Result<Self, TlsError> {
-        let trusted = certificates(pem, path)?;
+    fn read(pem: &Pem) -> Result<Self, TlsError> {
+        let trusted = pem.certificates()?;
         let mut store = RootCertStore::empty();
         for certificate in &trusted {
             store
                 .add(certificate.clone())
                 .map_err(|source| TlsError::Authority {
-                    path: path.to_owned(),
+                    path: pem.path.clone(),
                     source,
                 })?;
         }
@@ -373,31 +329,29 @@ impl Roots {
     }
 }
 
-fn certificates(pem: &Secret, path: &Path) -> Result<Vec<CertificateDer<'static>>, TlsError> {
-    let certificates: Vec<_> = CertificateDer::pem_slice_iter(pem.expose().as_bytes())
-        .collect::<Result<_, _>>()
-        .map_err(|source| TlsError::Pem {
-            path: path.to_owned(),
-            source,
-        })?;
-    if certificates.is_empty() {
-        return Err(TlsError::NoCertificate {
-            path: path.to_owned(),
-        });
+impl Pem {
+    fn read(path: &Path) -> Result<Self, SecretError> {
+        let (text, path) = (Secret::read(path)?, path.to_owned());
+        Ok(Self { text, path })
     }
-    Ok(certificates)
-}
 
-fn private_key(pem: &Secret, path: &Path) -> Result<PrivateKeyDer<'static>, TlsError> {
-    PrivateKeyDer::from_pem_slice(pem.expose().as_bytes()).map_err(|error| match error {
-        pem::Error::NoItemsFound => TlsError::NoKey {
-            path: path.to_owned(),
-        },
-        source => TlsError::Pem {
-            path: path.to_owned(),
-            source,
-        },
-    })
+    fn certificates(&self) -> Result<Vec<CertificateDer<'static>>, TlsError> {
+        let path = self.path.clone();
+        let found = CertificateDer::pem_slice_iter(self.text.expose().as_bytes());
+        match found.collect::<Result<Vec<_>, _>>() {
+            Err(source) => Err(TlsError::Pem { path, source }),
+            Ok(none) if none.is_empty() => Err(TlsError::NoCertificate { path }),
+            Ok(certificates) => Ok(certificates),
+        }
+    }
+
+    fn private_key(&self) -> Result<PrivateKeyDer<'static>, TlsError> {
+        let path = self.path.clone();
+        PrivateKeyDer::from_pem_slice(self.text.expose().as_bytes()).map_err(|error| match error {
+            pem::Error::NoItemsFound => TlsError::NoKey { path },
+            source => TlsError::Pem { path, source },
+        })
+    }
 }
 
 #[cfg(test)]

@@ -5,7 +5,6 @@
 //! taking the whole pod out of service would not help.
 
 use std::collections::BTreeMap;
-use std::fmt;
 use std::sync::Arc;
 
 use parking_lot::{Mutex, MutexGuard};
@@ -15,7 +14,7 @@ use serde::Serialize;
 const MAX_SHOWN: usize = 100;
 
 /// Ready when no latch is held and no drain has begun. Clones share their state.
-#[derive(Clone, Default)]
+#[derive(Clone, Debug, Default)]
 pub struct Readiness(Arc<Mutex<State>>);
 
 #[derive(Debug, Default)]
@@ -27,6 +26,7 @@ struct State {
 }
 
 /// Keeps the daemon unready until it is dropped.
+#[derive(Debug)]
 #[must_use = "a latch that is dropped at once holds nothing"]
 pub struct Latch {
     id: u64,
@@ -34,6 +34,7 @@ pub struct Latch {
 }
 
 /// A part whose problems do not make the daemon unready. Dropping it removes it from the report.
+#[derive(Debug)]
 pub struct Concern {
     id: u64,
     name: String,
@@ -160,28 +161,6 @@ impl Concern {
 impl Drop for Concern {
     fn drop(&mut self) {
         self.clear();
-    }
-}
-
-impl fmt::Debug for Readiness {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_tuple("Readiness").field(&*self.state()).finish()
-    }
-}
-
-impl fmt::Debug for Latch {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Latch")
-            .field("id", &self.id)
-            .finish_non_exhaustive()
-    }
-}
-
-impl fmt::Debug for Concern {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Concern")
-            .field("name", &self.name)
-            .finish_non_exhaustive()
     }
 }
 

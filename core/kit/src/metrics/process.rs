@@ -4,20 +4,52 @@ use std::fs;
 
 use prometheus::core::{Collector, Desc};
 use prometheus::proto::MetricFamily;
-use prometheus::{Counter, Gauge, Opts};
+use prometheus::{Counter, Gauge};
 use rustix::param::{clock_ticks_per_second, page_size};
 use rustix::process::{Resource, getrlimit};
 
+/// Reads a value; `None` if the system does not show it.
+type Reading = fn(&Stat) -> Option<u64>;
+
+/// The name, help and source of each gauge.
+const GAUGES: [(&str, &str, Reading); 6] = [
+    (
+        "process_open_fds",
+        "Number of open file descriptors.",
+        open_files,
+    ),
+    (
+        "process_max_fds",
+        "Maximum number of open file descriptors.",
+        |_| getrlimit(Resource::Nofile).current,
+    ),
+    (
+        "process_resident_memory_bytes",
+        "Resident memory size in bytes.",
+        |stat| Some(stat.resident_pages * page_size() as u64),
+    ),
+    (
+        "process_virtual_memory_bytes",
+        "Virtual memory size in bytes.",
+        |stat| Some(stat.virtual_bytes),
+    ),
+    (
+        "process_threads",
+        "Number of OS threads in the process.",
+        |stat| Some(stat.threads),
+    ),
+    (
+        "process_start_time_seconds",
+        "Start time of the process since unix epoch in seconds.",
+        start_time,
+    ),
+];
+
 /// Reads `/proc/self` at each scrape. Metrics whose source cannot be read keep their last value.
 #[derive(Clone, Debug)]
-pub struct ProcessCollector {
+pub(super) struct ProcessCollector {
     cpu: Counter,
-    open_fds: Gauge,
-    max_fds: Gauge,
-    resident: Gauge,
-    virtual_size: Gauge,
-    threads: Gauge,
-    start_time: Gauge,
+    gauges: Vec<(Gauge, Reading)>,
 }
 
 /// The fields that are used from `/proc/self/stat`; see `proc_pid_stat(5)`.
@@ -45,116 +77,48 @@ impl Stat {
     }
 }
 
-impl ProcessCollector {
-    /// Creates the collector. It is not registered yet.
-    ///
-    /// # Errors
-    /// Never in practice, because the names are fixed.
-    pub fn new() -> prometheus::Result<Self> {
-        let gauge = |name, help| Gauge::with_opts(Opts::new(name, help));
-        let collector = Self {
-            cpu: Counter::with_opts(Opts::new(
-                "process_cpu_seconds_total",
-                "Total user and system CPU time spent in seconds.",
-            ))?,
-            open_fds: gauge("process_open_fds", "Number of open file descriptors.")?,
-            max_fds: gauge(
-                "process_max_fds",
-                "Maximum number of open file descriptors.",
-            )?,
-            resident: gauge(
-                "process_resident_memory_bytes",
-                "Resident memory size in bytes.",
-            )?,
-            virtual_size: gauge(
-                "process_virtual_memory_bytes",
-                "Virtual memory size in bytes.",
-            )?,
-            threads: gauge("process_threads", "Number of OS threads in the process.")?,
-            start_time: gauge(
-                "process_start_time_seconds",
-                "Start time of the process since unix epoch in seconds.",
-            )?,
-        };
-        Ok(collector)
-    }
-
-    #[expect(
-        clippy::cast_precision_loss,
-        reason = "bytes and seconds far below 2^53"
-    )]
-    fn update(&self) {
-        let stat = fs::read_to_string("/proc/self/stat")
-            .ok()
-            .and_then(|text| Stat::parse(&text));
-        if let Some(stat) = stat {
-            let ticks = clock_ticks_per_second() as f64;
-            let cpu = stat.cpu_ticks as f64 / ticks;
-            self.cpu.inc_by((cpu - self.cpu.get()).max(0.0));
-            self.threads.set(stat.threads as f64);
-            self.virtual_size.set(stat.virtual_bytes as f64);
-            self.resident
-                .set(stat.resident_pages as f64 * page_size() as f64);
-            if let Some(boot) = boot_time() {
-                self.start_time
-                    .set(boot as f64 + stat.start_ticks as f64 / ticks);
-            }
-        }
-        if let Ok(open) = fs::read_dir("/proc/self/fd") {
-            // Reading the directory opens one descriptor itself.
-            self.open_fds.set(open.count().saturating_sub(1) as f64);
-        }
-        if let Some(most) = getrlimit(Resource::Nofile).current {
-            self.max_fds.set(most as f64);
-        }
-    }
-
-    fn metrics(&self) -> [&dyn Collector; 7] {
-        let Self {
-            cpu,
-            open_fds,
-            max_fds,
-            resident,
-            virtual_size,
-            threads,
-            start_time,
-        } = self;
-        [
-            cpu,
-            open_fds,
-            max_fds,
-            resident,
-            virtual_size,
-            threads,
-            start_time,
-        ]
-    }
+/// Reading the directory opens one descriptor itself.
+fn open_files(_: &Stat) -> Option<u64> {
+    (fs::read_dir("/proc/self/fd").ok()?.count() as u64).checked_sub(1)
 }
 
-/// The boot time of the machine, in seconds since 1970.
-fn boot_time() -> Option<u64> {
-    let stat = fs::read_to_string("/proc/stat").ok()?;
-    stat.lines()
-        .find_map(|line| line.strip_prefix("btime "))?
-        .trim()
-        .parse()
-        .ok()
+fn start_time(stat: &Stat) -> Option<u64> {
+    let machine = fs::read_to_string("/proc/stat").ok()?;
+    let boot = machine
+        .lines()
+        .find_map(|line| line.strip_prefix("btime "))?;
+    Some(boot.trim().parse::<u64>().ok()? + stat.start_ticks / clock_ticks_per_second())
+}
+
+impl ProcessCollector {
+    pub(super) fn new() -> prometheus::Result<Self> {
+        let help = "Total user and system CPU time spent in seconds.";
+        let gauges = GAUGES.map(|(name, help, read)| Ok((Gauge::new(name, help)?, read)));
+        Ok(Self {
+            cpu: Counter::new("process_cpu_seconds_total", help)?,
+            gauges: gauges.into_iter().collect::<prometheus::Result<_>>()?,
+        })
+    }
 }
 
 impl Collector for ProcessCollector {
     fn desc(&self) -> Vec<&Desc> {
-        self.metrics()
-            .into_iter()
-            .flat_map(Collector::desc)
-            .collect()
+        let gauges = self.gauges.iter().flat_map(|(gauge, _)| gauge.desc());
+        gauges.chain(self.cpu.desc()).collect()
     }
 
+    #[expect(clippy::cast_precision_loss, reason = "far below 2^53")]
     fn collect(&self) -> Vec<MetricFamily> {
-        self.update();
-        self.metrics()
-            .into_iter()
-            .flat_map(Collector::collect)
-            .collect()
+        let text = fs::read_to_string("/proc/self/stat").unwrap_or_default();
+        if let Some(stat) = Stat::parse(&text) {
+            let cpu = stat.cpu_ticks as f64 / clock_ticks_per_second() as f64;
+            self.cpu.inc_by((cpu - self.cpu.get()).max(0.0));
+            for (gauge, read) in &self.gauges {
+                gauge.set(read(&stat).map_or(gauge.get(), |value| value as f64));
+            }
+        }
+        let gauges = self.gauges.iter().flat_map(|(gauge, _)| gauge.collect());
+        gauges.chain(self.cpu.collect()).collect()
     }
 }
 

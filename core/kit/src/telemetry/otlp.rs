@@ -1,18 +1,15 @@
 //! The export of spans, configured by the standard `OTEL_*` variables
 //! (<https://opentelemetry.io/docs/specs/otel/protocol/exporter/>).
 
-use std::sync::Arc;
 use std::time::Duration;
 
-use opentelemetry::trace::TracerProvider;
 use opentelemetry::{Key, KeyValue};
 use opentelemetry_otlp::{SpanExporter, WithHttpConfig};
 use opentelemetry_sdk::Resource;
-use opentelemetry_sdk::trace::{SdkTracer, SdkTracerProvider, SpanExporter as _};
+use opentelemetry_sdk::trace::SdkTracerProvider;
 
-use super::export::{Batching, Exporter};
-use super::transport::{Files, Transport};
-use super::{Options, TelemetryError};
+use super::Options;
+use super::transport::Transport;
 
 const TIMEOUT: Duration = Duration::from_secs(10);
 const SERVICE_NAME: Key = Key::from_static_str("service.name");
@@ -23,25 +20,20 @@ const SERVICE_VERSION: Key = Key::from_static_str("service.version");
 /// Spans are exported if `OTEL_EXPORTER_OTLP_ENDPOINT` or `OTEL_EXPORTER_OTLP_TRACES_ENDPOINT` is set, unless
 /// `OTEL_SDK_DISABLED` is `true` or `OTEL_TRACES_EXPORTER` is `none`. Headers, timeouts, sampler, resource, batch sizes
 /// and certificates come from the standard variables too.
-pub(super) fn start(options: &Options) -> Result<Option<(SdkTracer, Exporter)>, TelemetryError> {
+pub(super) fn start(options: &Options) -> Result<Option<SdkTracerProvider>, String> {
     if !is_asked_for(&variable)? {
         return Ok(None);
     }
-    let transport = Arc::new(Transport::new(timeout(&variable), files(&variable)));
-    let mut exporter = SpanExporter::builder()
+    let exporter = SpanExporter::builder()
         .with_http()
-        .with_shared_http_client(Arc::clone(&transport) as _)
+        .with_http_client(transport(&variable))
         .build()
-        .map_err(|error| TelemetryError::Exporter(error.to_string()))?;
-    let resource = resource(options);
-    exporter.set_resource(&resource);
-    let (queue, exporter) = Exporter::start(exporter, transport, Batching::from_env(&variable));
+        .map_err(|error| error.to_string())?;
     // The SDK's default sampler reads `OTEL_TRACES_SAMPLER`; without it, it is `parentbased_always_on`.
     let provider = SdkTracerProvider::builder()
-        .with_span_processor(queue)
-        .with_resource(resource)
-        .build();
-    Ok(Some((provider.tracer("pawl"), exporter)))
+        .with_batch_exporter(exporter)
+        .with_resource(resource(options));
+    Ok(Some(provider.build()))
 }
 
 /// An environment variable. An empty one counts as unset, as the specification requires.
@@ -57,7 +49,7 @@ fn for_traces(read: &impl Fn(&str) -> Option<String>, name: &str) -> Option<Stri
         .or_else(|| read(&format!("OTEL_EXPORTER_OTLP_{name}")))
 }
 
-fn is_asked_for(read: &impl Fn(&str) -> Option<String>) -> Result<bool, TelemetryError> {
+fn is_asked_for(read: &impl Fn(&str) -> Option<String>) -> Result<bool, String> {
     let disabled =
         read("OTEL_SDK_DISABLED").is_some_and(|value| value.eq_ignore_ascii_case("true"));
     if disabled || for_traces(read, "ENDPOINT").is_none() {
@@ -67,28 +59,27 @@ fn is_asked_for(read: &impl Fn(&str) -> Option<String>) -> Result<bool, Telemetr
         None | Some("otlp") => {}
         Some("none") => return Ok(false),
         Some(other) => {
-            let text = format!("OTEL_TRACES_EXPORTER is `{other}`; give otlp or none");
-            return Err(TelemetryError::Exporter(text));
+            return Err(format!(
+                "OTEL_TRACES_EXPORTER is `{other}`; give otlp or none"
+            ));
         }
     }
     match for_traces(read, "PROTOCOL").as_deref() {
         None | Some("http/protobuf") => Ok(true),
-        Some(other) => Err(TelemetryError::Exporter(format!(
+        Some(other) => Err(format!(
             "OTEL_EXPORTER_OTLP_PROTOCOL is `{other}`; give http/protobuf, the collector's port 4318"
-        ))),
+        )),
     }
 }
 
-fn timeout(read: &impl Fn(&str) -> Option<String>) -> Duration {
+fn transport(read: &impl Fn(&str) -> Option<String>) -> Transport {
+    let file = |name| for_traces(read, name).map(Into::into);
     let millis = for_traces(read, "TIMEOUT").and_then(|millis| millis.trim().parse().ok());
-    millis.map_or(TIMEOUT, Duration::from_millis)
-}
-
-fn files(read: &impl Fn(&str) -> Option<String>) -> Files {
-    Files {
-        authorities: for_traces(read, "CERTIFICATE").map(Into::into),
-        certificate: for_traces(read, "CLIENT_CERTIFICATE").map(Into::into),
-        key: for_traces(read, "CLIENT_KEY").map(Into::into),
+    Transport {
+        timeout: millis.map_or(TIMEOUT, Duration::from_millis),
+        authorities: file("CERTIFICATE"),
+        pair: file("CLIENT_CERTIFICATE").zip(file("CLIENT_KEY")),
+        ..Transport::default()
     }
 }
 
@@ -143,7 +134,7 @@ mod tests {
 
     #[test]
     fn unsupported_settings_are_refused() {
-        let refused = |set: &[(&str, &str)]| is_asked_for(&read(set)).unwrap_err().to_string();
+        let refused = |set: &[(&str, &str)]| is_asked_for(&read(set)).unwrap_err();
         let text = refused(&[ENDPOINT, ("OTEL_EXPORTER_OTLP_PROTOCOL", "grpc")]);
         assert!(text.contains("`grpc`; give http/protobuf"), "{text}");
         assert!(refused(&[ENDPOINT, ("OTEL_TRACES_EXPORTER", "jaeger")]).contains("`jaeger`"));
@@ -157,17 +148,18 @@ mod tests {
 
     #[test]
     fn settings_for_traces_take_precedence_over_general_ones() {
-        assert_eq!(timeout(&read(&[])), TIMEOUT);
+        let timeout = |set: &[(&str, &str)]| transport(&read(set)).timeout;
+        assert_eq!(timeout(&[]), TIMEOUT);
         assert_eq!(
-            timeout(&read(&[("OTEL_EXPORTER_OTLP_TIMEOUT", "50")])),
+            timeout(&[("OTEL_EXPORTER_OTLP_TIMEOUT", "50")]),
             Duration::from_millis(50)
         );
         let both = [
             ("OTEL_EXPORTER_OTLP_TIMEOUT", "50"),
             ("OTEL_EXPORTER_OTLP_TRACES_TIMEOUT", "7"),
         ];
-        assert_eq!(timeout(&read(&both)), Duration::from_millis(7));
-        let files = files(&read(&[("OTEL_EXPORTER_OTLP_CERTIFICATE", "/ca.pem")]));
+        assert_eq!(timeout(&both), Duration::from_millis(7));
+        let files = transport(&read(&[("OTEL_EXPORTER_OTLP_CERTIFICATE", "/ca.pem")]));
         assert_eq!(
             files.authorities.as_deref(),
             Some(std::path::Path::new("/ca.pem"))

@@ -1,14 +1,21 @@
-//! The trace of one request.
+//! The trace of one request, by W3C Trace Context (<https://www.w3.org/TR/trace-context/>).
 
-use http::header::{HeaderMap, HeaderValue};
-use opentelemetry::Context;
+use http::header::{HeaderMap, HeaderName, HeaderValue};
+use opentelemetry::propagation::{Extractor, TextMapPropagator};
 use opentelemetry::trace::TraceContextExt;
+use opentelemetry::{Context, TraceId};
+use opentelemetry_sdk::propagation::TraceContextPropagator;
 use tracing::Span;
 use tracing::field::{Empty, display};
 use tracing_opentelemetry::OpenTelemetrySpanExt;
 
 use super::REQUEST_TARGET;
-use super::context::{self, TRACEPARENT, TRACESTATE, TraceContext, TraceId};
+
+const TRACEPARENT: HeaderName = HeaderName::from_static("traceparent");
+const TRACESTATE: HeaderName = HeaderName::from_static("tracestate");
+
+/// The longest header that is read, in bytes, because each queued span keeps its `tracestate`. The recommendation asks for 512.
+const MAX_HEADER: usize = 1024;
 
 /// The trace context that a request arrived with, and its span in this process.
 ///
@@ -17,9 +24,7 @@ use super::context::{self, TRACEPARENT, TRACESTATE, TraceContext, TraceId};
 #[derive(Clone, Debug)]
 pub struct RequestTrace {
     span: Span,
-    trace_id: Option<TraceId>,
-    /// The incoming headers, to be passed on if this request has no exported span.
-    incoming: Option<(HeaderValue, Option<HeaderValue>)>,
+    traceparent: Option<HeaderValue>,
 }
 
 impl RequestTrace {
@@ -37,29 +42,14 @@ impl RequestTrace {
             otel.status_code = Empty,
             trace_id = Empty,
         );
-        if span.is_disabled() {
-            return Self {
-                span,
-                trace_id: None,
-                incoming: incoming(headers),
-            };
-        }
-        let remote = TraceContext::extract(headers);
-        let mut trace_id = remote.as_ref().map(TraceContext::trace_id);
-        if let Some(remote) = remote {
+        let traceparent = headers.get(TRACEPARENT).cloned();
+        let trace = Self { span, traceparent };
+        if !trace.span.is_disabled() {
             // An error means that spans are only logged, where they have no parent.
-            let _ = span
-                .set_parent(Context::new().with_remote_span_context(remote.into_span_context()));
+            let _ = trace.span.set_parent(trace.caller(headers.get(TRACESTATE)));
+            trace.span.record("trace_id", trace.trace_id().map(display));
         }
-        trace_id = TraceId::of(span.context().span().span_context()).or(trace_id);
-        if let Some(id) = trace_id {
-            span.record("trace_id", display(id));
-        }
-        Self {
-            span,
-            trace_id,
-            incoming: incoming(headers),
-        }
+        trace
     }
 
     /// The span, for `tracing::Instrument`; a disabled one if no subscriber wants it.
@@ -69,27 +59,9 @@ impl RequestTrace {
 
     /// The trace id, for `traceId` in problems: the caller's, or that of a new trace if spans are exported.
     pub fn trace_id(&self) -> Option<TraceId> {
-        self.trace_id.or_else(|| {
-            self.incoming
-                .as_ref()
-                .and_then(|(parent, _)| context::trace_id(parent))
-        })
-    }
-
-    /// Writes the trace context to the headers of an outgoing request, with this span as the parent if it is exported.
-    /// Otherwise the context is passed on unchanged.
-    pub fn inject(&self, headers: &mut HeaderMap) {
-        let context = self.span.context();
-        let own = context.span().span_context().clone();
-        if !self.span.is_disabled() && own.is_valid() {
-            context::inject(&own, headers);
-        } else if let Some((parent, state)) = &self.incoming {
-            headers.insert(TRACEPARENT, parent.clone());
-            headers.remove(TRACESTATE);
-            if let Some(state) = state {
-                headers.insert(TRACESTATE, state.clone());
-            }
-        }
+        let ids = [self.span.context(), self.caller(None)]
+            .map(|context| context.span().span_context().trace_id());
+        ids.into_iter().find(|id| *id != TraceId::INVALID)
     }
 
     /// Records the status of the response; 5xx marks the span as failed. The span ends when its last clone is dropped.
@@ -103,16 +75,31 @@ impl RequestTrace {
             self.span.record("otel.status_code", "ERROR");
         }
     }
+
+    /// The caller's context; an empty one if `traceparent` is missing or invalid.
+    fn caller(&self, state: Option<&HeaderValue>) -> Context {
+        let parent = self.traceparent.as_ref();
+        TraceContextPropagator::new().extract_with_context(&Context::new(), &Sent { parent, state })
+    }
 }
 
-/// The incoming headers, if there is one `traceparent`. Several `tracestate` headers are left out. Cloning a header
-/// shares its bytes.
-fn incoming(headers: &HeaderMap) -> Option<(HeaderValue, Option<HeaderValue>)> {
-    let mut parents = headers.get_all(TRACEPARENT).iter();
-    let (Some(parent), None) = (parents.next(), parents.next()) else {
-        return None;
-    };
-    let mut states = headers.get_all(TRACESTATE).iter();
-    let state = states.next().filter(|_| states.next().is_none());
-    Some((parent.clone(), state.cloned()))
+/// The two headers, for the propagator.
+struct Sent<'a> {
+    parent: Option<&'a HeaderValue>,
+    state: Option<&'a HeaderValue>,
+}
+
+impl Extractor for Sent<'_> {
+    fn get(&self, name: &str) -> Option<&str> {
+        let value = if TRACEPARENT == name {
+            self.parent
+        } else {
+            self.state
+        }?;
+        value.to_str().ok().filter(|text| text.len() <= MAX_HEADER)
+    }
+
+    fn keys(&self) -> Vec<&str> {
+        vec!["traceparent", "tracestate"]
+    }
 }

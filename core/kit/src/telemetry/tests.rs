@@ -65,7 +65,7 @@ fn logged(format: LogFormat, filter: &str, work: impl FnOnce()) -> String {
     let writer = lines.clone();
     let (subscriber, telemetry) =
         build(&options(format, filter), move || writer.clone(), false).unwrap();
-    assert!(!telemetry.exports());
+    assert!(telemetry.0.is_none());
     tracing::subscriber::with_default(subscriber, work);
     let bytes = lines.0.lock().clone();
     String::from_utf8(bytes).unwrap()
@@ -120,10 +120,6 @@ fn an_invalid_filter_is_refused() {
     for right in ["INFO", "off", "info, pawl=debug", "hyper=trace"] {
         assert!(right.parse::<LogFilter>().is_ok(), "{right}");
     }
-    assert!("yaml".parse::<LogFormat>().is_err());
-    for format in [LogFormat::Text, LogFormat::Json] {
-        assert_eq!(format.to_string().parse(), Ok(format));
-    }
 }
 
 #[test]
@@ -133,12 +129,22 @@ fn without_a_subscriber_a_request_has_no_span_but_keeps_its_trace_id() {
         assert!(request.span().is_disabled());
         assert_eq!(request.trace_id().unwrap().to_string(), TRACE);
         request.answered(StatusCode::OK);
-        let mut outgoing = HeaderMap::new();
-        request.inject(&mut outgoing);
-        assert_eq!(outgoing, headers(), "passed on as it came");
         let none = RequestTrace::begin(&HeaderMap::new(), &Method::GET, "/");
         assert!(none.trace_id().is_none());
-        none.inject(&mut outgoing);
+        for invalid in [
+            "",
+            "00-00-00-01",
+            &PARENT.to_uppercase(),
+            &format!("{PARENT}-more"),
+        ] {
+            let headers =
+                HeaderMap::from_iter([("traceparent".parse().unwrap(), invalid.parse().unwrap())]);
+            assert_eq!(
+                RequestTrace::begin(&headers, &Method::GET, "/").trace_id(),
+                None,
+                "{invalid}"
+            );
+        }
     });
     assert_eq!(lines, "");
 }
@@ -163,25 +169,14 @@ fn child() {
         .unwrap();
     runtime.block_on(async {
         let telemetry = init(&options(LogFormat::Json, "info")).unwrap();
-        assert!(
-            matches!(
-                init(&options(LogFormat::Json, "info")),
-                Err(TelemetryError::Taken)
-            ) || telemetry.exports()
-        );
         let headers = if std::env::var_os("PAWL_TEST_ROOT").is_some() {
             HeaderMap::new()
         } else {
             headers()
         };
         let request = RequestTrace::begin(&headers, &Method::POST, "/v1/locks/{policy}/{key}");
-        let mut outgoing = HeaderMap::new();
-        request.inject(&mut outgoing);
-        let sent = outgoing
-            .get("traceparent")
-            .map(|parent| parent.to_str().unwrap().to_owned());
         async {
-            tracing::info!(trace = ?request.trace_id(), ?sent, "granted");
+            tracing::info!("granted");
             tracing::debug_span!(target: "hyper::proto", "not ours").in_scope(|| {});
         }
         .instrument(request.span().clone())
@@ -189,12 +184,8 @@ fn child() {
         request.answered(StatusCode::SERVICE_UNAVAILABLE);
         drop(request);
         let threads = std::fs::read_dir("/proc/self/task").unwrap().count();
-        tracing::info!(threads, exports = telemetry.exports(), "ending");
-        if std::env::var_os("PAWL_TEST_LINGER").is_some() {
-            // Long enough for the exporter to put the span into a batch, but too short for the batch to be sent.
-            tokio::time::sleep(Duration::from_millis(50)).await;
-        }
-        telemetry.shutdown().await;
+        tracing::info!(threads, exports = telemetry.0.is_some(), "ending");
+        telemetry.shutdown();
     });
 }
 
@@ -365,11 +356,6 @@ async fn a_collector_gets_the_span_under_the_callers_trace() {
         granted["span"]["trace_id"], TRACE,
         "the line carries the trace id: {granted}"
     );
-    let sent = format!("00-{TRACE}-{}-01", hex(&span.span_id));
-    assert!(
-        granted["sent"].as_str().unwrap().contains(&sent),
-        "passed on under the new span: {granted}"
-    );
     let ending = lines
         .iter()
         .find(|line| line["message"] == "ending")
@@ -403,7 +389,7 @@ async fn the_environment_names_service_endpoint_and_sampler() {
         collector.received.try_recv().is_err(),
         "a trace begun here is not sampled"
     );
-    run_child(&[traces, off, ("PAWL_TEST_LINGER", "1")]).await;
+    run_child(&[traces, off]).await;
     let (_, request) = collector.next().await;
     assert_eq!(
         hex(&only_span(&request).trace_id),
@@ -445,6 +431,21 @@ async fn a_failing_collector_is_logged_once_and_has_no_other_effect() {
 }
 
 #[tokio::test]
+async fn a_silent_collector_delays_the_end_by_five_seconds_at_most() {
+    let silent = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let endpoint = format!("http://{}", silent.local_addr().unwrap());
+    // An export alone would take longer than `run_child` waits.
+    let (_, lines) = run_child(&[
+        ("OTEL_EXPORTER_OTLP_ENDPOINT", &endpoint),
+        ("OTEL_EXPORTER_OTLP_TIMEOUT", "600000"),
+    ])
+    .await;
+    let last = lines.last().unwrap();
+    assert_eq!(last["message"], "the last spans could not be exported");
+    assert!(last["error"].as_str().unwrap().contains("5s"), "{last}");
+}
+
+#[tokio::test]
 async fn no_exporter_is_started_when_it_is_disabled() {
     let mut collector = Collector::start(StatusCode::OK).await;
     let endpoint = ("OTEL_EXPORTER_OTLP_ENDPOINT", collector.endpoint.as_str());
@@ -465,7 +466,7 @@ async fn no_exporter_is_started_when_it_is_disabled() {
     let (_, lines) = run_child(&[endpoint]).await;
     assert_eq!(
         threads(&lines),
-        (true, without),
-        "the exporter has no thread of its own"
+        (true, without + 1),
+        "only an exporter has a thread"
     );
 }

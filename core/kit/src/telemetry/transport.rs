@@ -1,109 +1,70 @@
-//! The exporter's HTTP client: one connection per request, driven by the caller.
+//! The exporter's HTTP client. Sizes and times are bounded.
 //!
-//! Exports happen every few seconds, so a connection pool with its background tasks would cost more than new
-//! connections. Sizes and times are bounded.
+//! The SDK calls it on a thread of its own, without a runtime. Each export gets a runtime that ends with it, so the daemon's event
+//! loop does no work for it, and no connection or task remains.
 
+use std::error::Error;
 use std::path::PathBuf;
-use std::pin::pin;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use http::header::{CONNECTION, HOST, HeaderValue};
-use http::{Request, Response, Uri};
+use http::{Request, Response};
 use http_body_util::{BodyExt, Full, Limited};
-use hyper::client::conn::http1;
-use hyper_util::rt::TokioIo;
+use hyper_rustls::HttpsConnector;
+use hyper_util::client::legacy::{Client, connect::HttpConnector};
+use hyper_util::rt::TokioExecutor;
 use opentelemetry_http::{HttpClient, HttpError};
 use parking_lot::Mutex;
 use rustls::ClientConfig;
-use rustls::pki_types::ServerName;
-use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::net::TcpStream;
 
 /// The largest response of a collector, in bytes.
 const MAX_ANSWER: usize = 64 * 1024;
 
-/// The files for TLS to the collector: `OTEL_EXPORTER_OTLP_CERTIFICATE` and the related variables.
-#[derive(Clone, Default, Debug)]
-pub(super) struct Files {
-    pub(super) authorities: Option<PathBuf>,
-    pub(super) certificate: Option<PathBuf>,
-    pub(super) key: Option<PathBuf>,
-}
-
-/// The HTTP client. See the [module](self).
-#[derive(Debug)]
+/// The HTTP client. The files are those of `OTEL_EXPORTER_OTLP_CERTIFICATE` and the related variables.
+#[derive(Debug, Default)]
 pub(super) struct Transport {
-    timeout: Duration,
-    files: Files,
-    /// Created at the first `https` request, because loading the system's certificate authorities takes time and
-    /// memory.
-    tls: OnceLock<Arc<ClientConfig>>,
-    error: Mutex<Option<String>>,
+    pub(super) timeout: Duration,
+    pub(super) authorities: Option<PathBuf>,
+    /// The client's certificate and its key.
+    pub(super) pair: Option<(PathBuf, PathBuf)>,
+    /// Created at the first `https` request, because loading the system's certificate authorities takes time and memory.
+    pub(super) tls: OnceLock<Arc<ClientConfig>>,
+    /// The cause of the last failure, so that a collector that stays unreachable is logged once.
+    pub(super) failure: Mutex<Option<String>>,
 }
 
 impl Transport {
-    pub(super) const fn new(timeout: Duration, files: Files) -> Self {
-        Self {
-            timeout,
-            files,
-            tls: OnceLock::new(),
-            error: Mutex::new(None),
-        }
-    }
-
-    /// Takes the error of the last request, which the exporter itself does not report.
-    pub(super) fn take_error(&self) -> Option<String> {
-        self.error.lock().take()
-    }
-
     async fn send(&self, request: Request<Bytes>) -> Result<Response<Bytes>, HttpError> {
-        let host = request
-            .uri()
-            .host()
-            .ok_or("the endpoint has no host")?
-            .to_owned();
-        let secure = match request.uri().scheme_str() {
-            Some("https") => true,
-            Some("http") => false,
-            _ => return Err("the endpoint is neither http nor https".into()),
+        let (client, request) = (
+            Client::builder(TokioExecutor::new()),
+            request.map(Full::new),
+        );
+        let mut tcp = HttpConnector::new();
+        let response = if request.uri().scheme_str() == Some("https") {
+            tcp.enforce_http(false);
+            let tls = HttpsConnector::from((tcp, self.tls()?));
+            client.build(tls).request(request).await?
+        } else {
+            client.build(tcp).request(request).await?
         };
-        let port = request
-            .uri()
-            .port_u16()
-            .unwrap_or(if secure { 443 } else { 80 });
-        let request = to_origin_form(request)?;
-        // An IPv6 address has brackets in a URI, but not in a socket address or a certificate.
-        let host = host
-            .trim_start_matches('[')
-            .trim_end_matches(']')
-            .to_owned();
-        let stream = TcpStream::connect((host.as_str(), port)).await?;
-        if !secure {
-            return exchange(stream, request).await;
-        }
-        let name = ServerName::try_from(host)?;
-        let stream = tokio_rustls::TlsConnector::from(self.tls()?)
-            .connect(name, stream)
-            .await?;
-        exchange(stream, request).await
+        let (parts, body) = response.into_parts();
+        let body = Limited::new(body, MAX_ANSWER).collect().await?;
+        Ok(Response::from_parts(parts, body.to_bytes()))
+    }
+
+    async fn send_in_time(&self, request: Request<Bytes>) -> Result<Response<Bytes>, HttpError> {
+        let answer = tokio::time::timeout(self.timeout, self.send(request)).await;
+        answer.map_err(|_| format!("no answer within {:?}", self.timeout))?
     }
 
     fn tls(&self) -> Result<Arc<ClientConfig>, HttpError> {
         if let Some(config) = self.tls.get() {
             return Ok(Arc::clone(config));
         }
-        let Files {
-            authorities,
-            certificate,
-            key,
-        } = &self.files;
-        let config = crate::tls::config_from_files(
-            authorities.as_deref(),
-            certificate.as_deref().zip(key.as_deref()),
-        )?;
+        let config =
+            crate::tls::config_from_files(self.authorities.as_deref(), self.pair.as_ref())?;
         Ok(Arc::clone(self.tls.get_or_init(|| config)))
     }
 }
@@ -111,55 +72,28 @@ impl Transport {
 #[async_trait]
 impl HttpClient for Transport {
     async fn send_bytes(&self, request: Request<Bytes>) -> Result<Response<Bytes>, HttpError> {
-        let answer = tokio::time::timeout(self.timeout, self.send(request)).await;
-        let answer =
-            answer.unwrap_or_else(|_| Err(format!("no answer within {:?}", self.timeout).into()));
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .enable_all()
+            .build()?;
+        let answer = runtime.block_on(self.send_in_time(request));
         let failure = match &answer {
             Ok(response) if response.status().is_success() => None,
             Ok(response) => Some(format!("the collector answered {}", response.status())),
-            Err(error) => Some(error.to_string()),
+            Err(error) => Some(root_cause(error.as_ref())),
         };
-        *self.error.lock() = failure;
+        if std::mem::replace(&mut *self.failure.lock(), failure.clone()) != failure {
+            match failure {
+                Some(cause) => tracing::warn!(%cause, "spans cannot be exported"),
+                None => tracing::info!("spans are exported again"),
+            }
+        }
         answer
     }
 }
 
-/// Converts a request to origin form: the path in the first line, the host in a header.
-fn to_origin_form(request: Request<Bytes>) -> Result<Request<Full<Bytes>>, HttpError> {
-    let (mut parts, body) = request.into_parts();
-    let authority = parts.uri.authority().ok_or("the endpoint has no host")?;
-    // User and password must not get into the `Host` header.
-    let host = authority.as_str().rsplit('@').next().unwrap_or_default();
-    parts.headers.insert(HOST, HeaderValue::from_str(host)?);
-    parts
-        .headers
-        .insert(CONNECTION, HeaderValue::from_static("close"));
-    parts.uri = parts
-        .uri
-        .path_and_query()
-        .map_or("/", |path| path.as_str())
-        .parse::<Uri>()?;
-    Ok(Request::from_parts(parts, Full::new(body)))
-}
-
-async fn exchange<S>(stream: S, request: Request<Full<Bytes>>) -> Result<Response<Bytes>, HttpError>
-where
-    S: AsyncRead + AsyncWrite + Send + Unpin + 'static,
-{
-    let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
-    let mut response = pin!(async move {
-        let (parts, body) = sender.send_request(request).await?.into_parts();
-        let body = Limited::new(body, MAX_ANSWER).collect().await?.to_bytes();
-        Ok(Response::from_parts(parts, body))
-    });
-    tokio::select! {
-        biased;
-        answer = &mut response => answer,
-        ended = connection => {
-            ended?;
-            response.await
-        }
-    }
+/// The client's own error only names the step that failed.
+fn root_cause(error: &dyn Error) -> String {
+    error.source().map_or_else(|| error.to_string(), root_cause)
 }
 
 #[cfg(test)]
@@ -173,6 +107,14 @@ mod tests {
     use super::*;
 
     const SOON: Duration = Duration::from_secs(10);
+
+    fn trusting(authorities: &std::path::Path) -> Transport {
+        Transport {
+            timeout: SOON,
+            authorities: Some(authorities.to_owned()),
+            ..Transport::default()
+        }
+    }
 
     fn request(uri: &str) -> Request<Bytes> {
         Request::post(uri)
@@ -222,15 +164,10 @@ mod tests {
     #[tokio::test]
     async fn https_is_verified_against_the_given_authorities() {
         let (port, authorities, mut serving) = secure_server().await;
-        let files = Files {
-            authorities: Some(authorities.path().to_owned()),
-            ..Files::default()
-        };
-        let transport = Transport::new(SOON, files);
+        let transport = trusting(authorities.path());
         let uri = format!("https://user:word@localhost:{port}/v1/traces");
-        let answer = transport.send_bytes(request(&uri)).await.unwrap();
+        let answer = transport.send(request(&uri)).await.unwrap();
         assert_eq!(answer.body(), "ok");
-        assert_eq!(transport.take_error(), None);
         let read = serving.join_next().await.unwrap().unwrap();
         assert!(read.starts_with("POST /v1/traces HTTP/1.1\r\n"), "{read}");
         assert!(
@@ -243,13 +180,9 @@ mod tests {
     async fn https_to_an_untrusted_server_is_refused() {
         let (port, _theirs, _serving) = secure_server().await;
         let (_, ours, _) = secure_server().await;
-        let files = Files {
-            authorities: Some(ours.path().to_owned()),
-            ..Files::default()
-        };
-        let transport = Transport::new(SOON, files);
+        let transport = trusting(ours.path());
         let error = transport
-            .send_bytes(request(&format!("https://localhost:{port}/")))
+            .send(request(&format!("https://localhost:{port}/")))
             .await
             .unwrap_err();
         assert_eq!(
@@ -257,27 +190,27 @@ mod tests {
             Some("unknown_ca"),
             "{error}"
         );
-        let missing = Files {
-            authorities: Some("/nowhere/ca.pem".into()),
-            ..Files::default()
-        };
-        let transport = Transport::new(SOON, missing);
-        let _ = transport
-            .send_bytes(request(&format!("https://localhost:{port}/")))
-            .await
-            .unwrap_err();
+        let transport = trusting("/nowhere/ca.pem".as_ref());
+        let sent = transport.send(request(&format!("https://localhost:{port}/")));
+        assert_eq!(
+            sent.await.unwrap_err().to_string(),
+            "/nowhere/ca.pem is missing or empty"
+        );
     }
 
     #[tokio::test]
     async fn a_silent_or_endless_answer_of_a_collector_is_bounded() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let uri = format!("http://{}/", listener.local_addr().unwrap());
-        let transport = Transport::new(Duration::from_millis(50), Files::default());
-        transport.send_bytes(request(&uri)).await.unwrap_err();
-        assert_eq!(transport.take_error().unwrap(), "no answer within 50ms");
+        let mut transport = Transport {
+            timeout: Duration::from_millis(50),
+            ..Transport::default()
+        };
+        let error = transport.send_in_time(request(&uri)).await.unwrap_err();
+        assert_eq!(error.to_string(), "no answer within 50ms");
         drop(listener.accept().await.unwrap());
 
-        let transport = Transport::new(SOON, Files::default());
+        transport.timeout = SOON;
         let flood = async {
             let (mut stream, _) = listener.accept().await.unwrap();
             // The client accepts a response only after its request.
@@ -286,15 +219,11 @@ mod tests {
             while stream.write_all(&[b'x'; 4096]).await.is_ok() {}
         };
         let request = request(&uri);
-        let (answer, ()) = tokio::time::timeout(SOON, async {
-            tokio::join!(transport.send_bytes(request), flood)
-        })
-        .await
-        .unwrap();
-        assert!(
-            answer.unwrap_err().to_string().contains("length limit"),
-            "{:?}",
-            transport.take_error()
-        );
+        let (answer, ()) =
+            tokio::time::timeout(SOON, async { tokio::join!(transport.send(request), flood) })
+                .await
+                .unwrap();
+        let error = answer.unwrap_err().to_string();
+        assert!(error.contains("length limit"), "{error}");
     }
 }

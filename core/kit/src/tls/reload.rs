@@ -1,6 +1,5 @@
 //! Reloads the TLS configuration when its files change.
 
-use std::fmt;
 use std::sync::Arc;
 
 use arc_swap::ArcSwapOption;
@@ -10,6 +9,7 @@ use crate::secrets::SecretDir;
 
 /// The TLS configuration of one policy, rebuilt when its files change. Files that cannot be used (a half-written pair,
 /// a certificate without its key) cause an error, and the last good configuration stays in use.
+#[derive(Debug)]
 pub struct ReloadingTls {
     tls: ClientTls,
     secrets: SecretDir,
@@ -36,7 +36,8 @@ impl ReloadingTls {
         if let Some(good) = self.good.load_full() {
             return Ok(good);
         }
-        let made = self.build()?;
+        let secrets = self.secrets.load(&self.policy)?;
+        let made = Arc::new(TlsMaterial::build(&self.tls, &secrets)?);
         self.good.store(Some(Arc::clone(&made)));
         Ok(made)
     }
@@ -55,21 +56,5 @@ impl ReloadingTls {
         self.good
             .store(Some(Arc::new(TlsMaterial::build(&self.tls, &secrets)?)));
         Ok(true)
-    }
-
-    fn build(&self) -> Result<Arc<TlsMaterial>, TlsError> {
-        Ok(Arc::new(TlsMaterial::build(
-            &self.tls,
-            &self.secrets.load(&self.policy)?,
-        )?))
-    }
-}
-
-impl fmt::Debug for ReloadingTls {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("ReloadingTls")
-            .field("policy", &self.policy)
-            .field("tls", &self.tls)
-            .finish_non_exhaustive()
     }
 }

@@ -352,30 +352,11 @@ async fn new_files_are_used_and_half_written_ones_are_not() {
     );
 }
 
-#[test]
-fn the_default_provider_is_installed_once_and_is_ring() {
-    install_provider();
-    install_provider();
-    let default = CryptoProvider::get_default().unwrap();
-    let suites = |provider: &CryptoProvider| -> Vec<_> {
-        provider
-            .cipher_suites
-            .iter()
-            .map(rustls::SupportedCipherSuite::suite)
-            .collect()
-    };
-    assert_eq!(
-        suites(default),
-        suites(&rustls::crypto::ring::default_provider())
-    );
-}
-
 /// As in the images, which have no file but the program.
 #[tokio::test]
 async fn a_system_without_authorities_trusts_those_of_the_web() {
     let dir = tempfile::tempdir().unwrap();
-    let material = build(dir.path(), &ClientTls::default()).unwrap();
-    assert!(material.authorities_pem().is_none());
+    build(dir.path(), &ClientTls::default()).unwrap();
     let store = roots_among(CertificateResult::default(), false).unwrap();
     assert!(store.len() > 50, "{}", store.len());
     let trusted = Vec::new();
