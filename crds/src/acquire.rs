@@ -4,7 +4,8 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::ApiDuration;
-use crate::rule::{Rule, Ruled};
+use crate::duration::{HOUR, MINUTE};
+use crate::rule::{Rule, condition::not_longer};
 
 /// The order of service for a key.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize, JsonSchema)]
@@ -29,7 +30,6 @@ pub enum Jitter {
 /// How callers queue for a key.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
-#[schemars(extend("x-kubernetes-validations" = Acquire::cel_rules()))]
 pub struct Acquire {
     /// How long an acquire waits in the queue when the caller does not say. 0s to maxWait. Default 0s: it is answered
     /// at once.
@@ -55,30 +55,21 @@ impl Default for Acquire {
     }
 }
 
-impl Ruled for Acquire {
-    fn rules() -> Vec<Rule<Self>> {
-        const HOUR: ApiDuration = ApiDuration::from_secs(3_600);
-        vec![
-            Rule::within("wait", ApiDuration::ZERO..=HOUR, |acquire: &Self| {
-                Some(acquire.wait)
-            }),
-            Rule::within("maxWait", ApiDuration::ZERO..=HOUR, |acquire: &Self| {
-                Some(acquire.max_wait)
-            }),
-            Rule::new(
-                "wait",
-                "duration(self.wait) <= duration(self.maxWait)",
-                "must not be longer than acquire.maxWait",
-                |acquire: &Self| acquire.wait <= acquire.max_wait,
-            ),
-        ]
-    }
+pub(crate) fn rules() -> Vec<Rule> {
+    vec![
+        Rule::within("wait", 0..=HOUR),
+        Rule::within("maxWait", 0..=HOUR),
+        Rule::new(
+            "wait",
+            not_longer("wait", "maxWait"),
+            "must not be longer than acquire.maxWait",
+        ),
+    ]
 }
 
 /// Exponential backoff: the upper bound of pause n is `initial * factor^n`, at most `max`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
-#[schemars(extend("x-kubernetes-validations" = Retry::cel_rules()))]
 pub struct Retry {
     /// Upper bound of the first pause. 1ms to 1m, at most max. Default 50ms.
     pub initial: ApiDuration,
@@ -103,21 +94,14 @@ impl Default for Retry {
     }
 }
 
-impl Ruled for Retry {
-    fn rules() -> Vec<Rule<Self>> {
-        const MIN_RETRY: ApiDuration = ApiDuration::from_millis(1);
-        const MAX_RETRY: ApiDuration = ApiDuration::from_secs(60);
-        vec![
-            Rule::within("initial", MIN_RETRY..=MAX_RETRY, |retry: &Self| {
-                Some(retry.initial)
-            }),
-            Rule::within("max", MIN_RETRY..=MAX_RETRY, |retry: &Self| Some(retry.max)),
-            Rule::new(
-                "initial",
-                "duration(self.initial) <= duration(self.max)",
-                "must not be longer than retry.max",
-                |retry: &Self| retry.initial <= retry.max,
-            ),
-        ]
-    }
+pub(crate) fn retry_rules() -> Vec<Rule> {
+    vec![
+        Rule::within("initial", 1..=MINUTE),
+        Rule::within("max", 1..=MINUTE),
+        Rule::new(
+            "initial",
+            not_longer("initial", "max"),
+            "must not be longer than retry.max",
+        ),
+    ]
 }

@@ -4,7 +4,8 @@
 //! so that one text serves both. They are strict on purpose: a host is a DNS name, a dotted IPv4 address or a
 //! bracketed IPv6 address, never a number in another notation that hides which address it is.
 
-use crate::rule::{At, Rule};
+use crate::rule::Rule;
+use crate::rule::condition::{At, Test::Matches};
 
 /// Longest URL or address, in bytes.
 pub(crate) const MAX_ADDRESS: u32 = 512;
@@ -37,8 +38,8 @@ pub(crate) enum User {
 }
 
 /// `host:port`.
-pub(crate) fn host_and_port(port: Port) -> String {
-    format!("^{}$", authority(port))
+pub(crate) fn host_and_port() -> String {
+    format!("^{}$", authority(Port::Required))
 }
 
 /// `scheme://user@host:port` and then `path`, a regular expression.
@@ -65,28 +66,14 @@ fn authority(port: Port) -> String {
 }
 
 /// The rules of every address: its grammar, no password in it, no place that is off limits.
-pub(crate) fn rules<T: 'static>(
-    at: At,
-    grammar: &str,
-    shape: &str,
-    get: fn(&T) -> Vec<&str>,
-) -> Vec<Rule<T>> {
+pub(crate) fn rules(at: At, grammar: String, shape: &str) -> Vec<Rule> {
+    let password =
+        "must not contain a password: put it into the Secret named by credentialsSecretRef";
+    let off_limits = "must not be a link-local address or a metadata service";
     vec![
-        Rule::matching(at, grammar, shape, get),
-        Rule::never_matching(
-            at,
-            PASSWORD,
-            "must not contain a password: put it into the Secret named by credentialsSecretRef",
-            get,
-        )
-        .forbidden(),
-        Rule::never_matching(
-            at,
-            OFF_LIMITS,
-            "must not be a link-local address or a metadata service",
-            get,
-        )
-        .forbidden(),
+        Rule::texts(at, Matches(grammar), shape),
+        Rule::texts(at, !Matches(PASSWORD.into()), password).forbidden(),
+        Rule::texts(at, !Matches(OFF_LIMITS.into()), off_limits).forbidden(),
     ]
 }
 
@@ -97,7 +84,7 @@ mod tests {
 
     #[test]
     fn hosts_are_names_dotted_quads_or_bracketed() {
-        let grammar = host_and_port(Port::Required);
+        let grammar = host_and_port();
         for good in [
             "redis:6379",
             "a.b-c.d:1",

@@ -15,9 +15,7 @@ use pawl_lock::profile::Profile;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::ApiDuration;
-use crate::rule::{Rule, Ruled};
-use crate::violation::Violation;
+use crate::rule::Rule;
 use bucket::Bucket;
 use etcd::Etcd;
 use kubernetes::Kubernetes;
@@ -30,7 +28,6 @@ use zookeeper::Zookeeper;
 /// Where the locks are kept. Exactly one field is set.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
-#[schemars(extend("x-kubernetes-validations" = Backend::cel_rules()))]
 pub struct Backend {
     /// One Redis or Valkey. Class `BestEffort`: a failover can forget a lock; safe with fencing at the resource.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -104,6 +101,17 @@ pub enum BackendKind {
 }
 
 impl BackendKind {
+    pub(crate) const ALL: [Self; 8] = [
+        Self::Redis,
+        Self::Redlock,
+        Self::Postgres,
+        Self::Etcd,
+        Self::Zookeeper,
+        Self::Kubernetes,
+        Self::Bucket,
+        Self::Memory,
+    ];
+
     /// Its properties.
     pub const fn profile(self) -> Profile {
         match self {
@@ -122,10 +130,6 @@ impl BackendKind {
     pub const fn as_str(self) -> &'static str {
         self.profile().name
     }
-}
-
-pub(crate) fn min_ttl(profile: &Profile) -> ApiDuration {
-    ApiDuration::from_millis(u64::from(profile.min_ttl.as_millis()))
 }
 
 impl fmt::Display for BackendKind {
@@ -184,61 +188,8 @@ impl Backend {
         .into_iter()
         .flatten()
     }
-
-    /// The shortest `lease.ttl` that the backend supports.
-    pub fn min_ttl(&self) -> ApiDuration {
-        match self.chosen() {
-            Some(chosen) => min_ttl(&chosen.kind().profile()),
-            None => min_ttl(&Profile::MEMORY),
-        }
-    }
-
-    /// What is broken inside, each backend by its own rules.
-    pub(crate) fn all_broken(&self, path: &str) -> Vec<Violation> {
-        let mut broken = self.broken(path);
-        for chosen in self.set() {
-            let path = format!("{path}.{}", chosen.kind());
-            match chosen {
-                Chosen::Redis(redis) => {
-                    broken.extend(redis.broken(&path));
-                    if let Some(sentinel) = &redis.sentinel {
-                        broken.extend(sentinel.broken(&format!("{path}.sentinel")));
-                    }
-                    if let Some(cluster) = &redis.cluster {
-                        broken.extend(cluster.broken(&format!("{path}.cluster")));
-                    }
-                }
-                Chosen::Redlock(redlock) => broken.extend(redlock.broken(&path)),
-                Chosen::Postgres(postgres) => broken.extend(postgres.broken(&path)),
-                Chosen::Etcd(etcd) => broken.extend(etcd.broken(&path)),
-                Chosen::Zookeeper(zookeeper) => broken.extend(zookeeper.broken(&path)),
-                Chosen::Bucket(bucket) => broken.extend(bucket.broken(&path)),
-                Chosen::Kubernetes(Kubernetes {}) | Chosen::Memory(Memory {}) => {}
-            }
-        }
-        broken
-    }
 }
 
-impl Ruled for Backend {
-    fn rules() -> Vec<Rule<Self>> {
-        let kinds = [
-            "redis",
-            "redlock",
-            "postgres",
-            "etcd",
-            "zookeeper",
-            "kubernetes",
-            "bucket",
-            "memory",
-        ];
-        let count = kinds
-            .map(|kind| format!("(has(self.{kind}) ? 1 : 0)"))
-            .join(" + ");
-        vec![Rule::whole(
-            format!("{count} == 1"),
-            "must have exactly one of redis, redlock, postgres, etcd, zookeeper, kubernetes, bucket, memory",
-            |backend: &Self| backend.chosen().is_some(),
-        )]
-    }
+pub(crate) fn rules() -> Vec<Rule> {
+    vec![Rule::one_of(BackendKind::ALL.map(BackendKind::as_str))]
 }

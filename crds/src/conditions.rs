@@ -11,9 +11,6 @@ pub const PROPAGATED: &str = "Propagated";
 /// All other conditions are true. Shown in the column READY.
 pub const READY: &str = "Ready";
 
-/// All types, in the order in which they are written.
-pub const TYPES: [&str; 4] = [ACCEPTED, BACKEND_READY, PROPAGATED, READY];
-
 /// Declares each reason once: as a constant and as an entry of `ALL`.
 macro_rules! reasons {
     ($($(#[$doc:meta])* $name:ident = $text:literal,)*) => {

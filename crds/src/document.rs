@@ -3,7 +3,7 @@
 use std::fmt;
 
 use serde::Deserialize;
-use serde::de::{self, DeserializeSeed, Deserializer, MapAccess, SeqAccess, Visitor};
+use serde::de::{self, Deserializer, MapAccess, SeqAccess, Visitor};
 use serde_json::{Map, Number, Value};
 
 use crate::LockPolicy;
@@ -144,21 +144,13 @@ struct Strict(Value);
 
 impl<'de> Deserialize<'de> for Strict {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        Seed.deserialize(deserializer).map(Strict)
+        deserializer.deserialize_any(Plain).map(Strict)
     }
 }
 
-struct Seed;
+struct Plain;
 
-impl<'de> DeserializeSeed<'de> for Seed {
-    type Value = Value;
-
-    fn deserialize<D: Deserializer<'de>>(self, deserializer: D) -> Result<Value, D::Error> {
-        deserializer.deserialize_any(self)
-    }
-}
-
-impl<'de> Visitor<'de> for Seed {
+impl<'de> Visitor<'de> for Plain {
     type Value = Value;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -198,7 +190,7 @@ impl<'de> Visitor<'de> for Seed {
 
     fn visit_seq<A: SeqAccess<'de>>(self, mut items: A) -> Result<Value, A::Error> {
         let mut list = Vec::new();
-        while let Some(item) = items.next_element_seed(Seed)? {
+        while let Some(Strict(item)) = items.next_element()? {
             list.push(item);
         }
         Ok(Value::Array(list))
@@ -213,7 +205,7 @@ impl<'de> Visitor<'de> for Seed {
                     key.escape_debug()
                 )));
             }
-            let value = entries.next_value_seed(Seed)?;
+            let Strict(value) = entries.next_value()?;
             object.insert(key, value);
         }
         Ok(Value::Object(object))

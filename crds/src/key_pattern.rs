@@ -1,7 +1,6 @@
 //! Patterns that select keys: `account/*`, `orders/**`.
 
 use std::fmt;
-use std::str::FromStr;
 
 use crate::pattern::is_match;
 
@@ -21,7 +20,7 @@ pub(crate) const DOT_SEGMENT: &str = "(^|/)[.][.]?(/|$)";
 /// characters match themselves, byte by byte.
 ///
 /// Matching takes time proportional to the length of the key times that of the pattern at worst, and does not allocate.
-#[derive(Clone, PartialEq, Eq, Hash)]
+#[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub struct KeyPattern {
     text: Box<str>,
 }
@@ -104,23 +103,9 @@ fn segment_matches(pattern: &[u8], segment: &[u8]) -> bool {
     pattern[p..].iter().all(|byte| *byte == b'*')
 }
 
-impl FromStr for KeyPattern {
-    type Err = InvalidKeyPattern;
-
-    fn from_str(text: &str) -> Result<Self, InvalidKeyPattern> {
-        Self::try_new(text)
-    }
-}
-
 impl fmt::Display for KeyPattern {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.text)
-    }
-}
-
-impl fmt::Debug for KeyPattern {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        fmt::Debug::fmt(&self.text, f)
     }
 }
 

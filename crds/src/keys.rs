@@ -3,13 +3,13 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::key_pattern;
-use crate::rule::{At, Rule, Ruled};
+use crate::key_pattern::{DOT_SEGMENT, GRAMMAR};
+use crate::rule::Rule;
+use crate::rule::condition::{At, Test::Matches};
 
 /// Which keys may be locked, and how many at a time.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
-#[schemars(extend("x-kubernetes-validations" = Keys::cel_rules()))]
 pub struct Keys {
     /// Prefix of each key's name at the backend. Default empty: the policy's namespace and name, so that the keys of
     /// two policies are always separate. Policies with the same prefix share their keys and exclude each other. Up to
@@ -49,25 +49,17 @@ impl Default for Keys {
     }
 }
 
-fn allow_texts(keys: &Keys) -> Vec<&str> {
-    keys.allow.iter().map(String::as_str).collect()
-}
-
-impl Ruled for Keys {
-    fn rules() -> Vec<Rule<Self>> {
-        vec![
-            Rule::matching(
-                At::Each("allow"),
-                key_pattern::GRAMMAR,
-                "must be key patterns: text without control characters and without / at its start or end, with ** only as the last segment",
-                allow_texts,
-            ),
-            Rule::never_matching(
-                At::Each("allow"),
-                key_pattern::DOT_SEGMENT,
-                "must not have a segment . or .., which no key has",
-                allow_texts,
-            ),
-        ]
-    }
+pub(crate) fn rules() -> Vec<Rule> {
+    vec![
+        Rule::texts(
+            At::Each("allow"),
+            Matches(GRAMMAR.into()),
+            "must be key patterns: text without control characters and without / at its start or end, with ** only as the last segment",
+        ),
+        Rule::texts(
+            At::Each("allow"),
+            !Matches(DOT_SEGMENT.into()),
+            "must not have a segment . or .., which no key has",
+        ),
+    ]
 }

@@ -5,11 +5,11 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::ApiDuration;
-use crate::rule::{Rule, Ruled};
+use crate::duration::{HOUR, MINUTE, SECOND};
+use crate::rule::Rule;
+use crate::rule::condition::{has, not_longer, not_shorter};
 
-const MIN_TTL: ApiDuration = ApiDuration::from_millis(Ttl::MIN.as_millis() as u64);
-const HOUR: ApiDuration = ApiDuration::from_secs(3_600);
-const DAY: ApiDuration = ApiDuration::from_secs(86_400);
+const MIN_TTL: u64 = Ttl::MIN.as_millis() as u64;
 
 /// The default for the renewal of a lease.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize, JsonSchema)]
@@ -24,7 +24,6 @@ pub enum Renew {
 /// How long leases live and how they are renewed. All times are durations such as `250ms`, `10s` or `1h30m`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
-#[schemars(extend("x-kubernetes-validations" = Lease::cel_rules()))]
 pub struct Lease {
     /// Time to live of a lease when the caller does not say: after a crash of the holder the key is free again this
     /// long after the last renewal. 100ms to 1h, at most maxTtl. Some backends have a higher minimum: etcd 1s,
@@ -67,46 +66,28 @@ impl Default for Lease {
     }
 }
 
-impl Ruled for Lease {
-    fn rules() -> Vec<Rule<Self>> {
-        vec![
-            Rule::within("ttl", MIN_TTL..=HOUR, |lease: &Self| Some(lease.ttl)),
-            Rule::within("maxTtl", MIN_TTL..=HOUR, |lease: &Self| Some(lease.max_ttl)),
-            Rule::within("maxHold", MIN_TTL..=DAY, |lease: &Self| lease.max_hold),
-            Rule::within(
-                "lockDelay",
-                ApiDuration::ZERO..=ApiDuration::from_secs(600),
-                |lease: &Self| Some(lease.lock_delay),
-            ),
-            Rule::within(
-                "retain",
-                ApiDuration::ZERO..=ApiDuration::from_secs(60),
-                |lease: &Self| Some(lease.retain),
-            ),
-            Rule::within("idle", ApiDuration::from_secs(1)..=DAY, |lease: &Self| {
-                lease.idle
-            }),
-            Rule::new(
-                "ttl",
-                "duration(self.ttl) <= duration(self.maxTtl)",
-                "must not be longer than lease.maxTtl",
-                |lease: &Self| lease.ttl <= lease.max_ttl,
-            ),
-            Rule::new(
-                "maxHold",
-                "!has(self.maxHold) || duration(self.maxHold) >= duration(self.ttl)",
-                "must not be shorter than lease.ttl",
-                |lease: &Self| lease.max_hold.is_none_or(|most| most >= lease.ttl),
-            ),
-            Rule::new(
-                "idle",
-                "!has(self.idle) || !has(self.maxHold) || duration(self.idle) <= duration(self.maxHold)",
-                "must not be longer than lease.maxHold, which ends the lease first",
-                |lease: &Self| {
-                    let both = lease.idle.zip(lease.max_hold);
-                    both.is_none_or(|(idle, most)| idle <= most)
-                },
-            ),
-        ]
-    }
+pub(crate) fn rules() -> Vec<Rule> {
+    vec![
+        Rule::within("ttl", MIN_TTL..=HOUR),
+        Rule::within("maxTtl", MIN_TTL..=HOUR),
+        Rule::within("maxHold", MIN_TTL..=24 * HOUR),
+        Rule::within("lockDelay", 0..=10 * MINUTE),
+        Rule::within("retain", 0..=MINUTE),
+        Rule::within("idle", SECOND..=24 * HOUR),
+        Rule::new(
+            "ttl",
+            not_longer("ttl", "maxTtl"),
+            "must not be longer than lease.maxTtl",
+        ),
+        Rule::new(
+            "maxHold",
+            !has("maxHold") | not_shorter("maxHold", "ttl"),
+            "must not be shorter than lease.ttl",
+        ),
+        Rule::new(
+            "idle",
+            !has("idle") | !has("maxHold") | not_longer("idle", "maxHold"),
+            "must not be longer than lease.maxHold, which ends the lease first",
+        ),
+    ]
 }

@@ -7,8 +7,8 @@
 //!
 //! # Invariants
 //! - A document means the same wherever it is read. Defaults come from the `Default` impls, which also provide the
-//!   schema's defaults. Bounds are checked against the generated schema. Each cross-field rule is written once as CEL
-//!   and once as Rust, side by side, and one table of cases tests both.
+//!   schema's defaults. Bounds are checked against the generated schema. Each cross-field rule is written once, from
+//!   conditions that have a CEL text and evaluate themselves, and one table of cases tests that both agree.
 //! - Everything is bounded: each string has a maximum length, each list a maximum size, each number a range, so that
 //!   the API server can estimate the cost of each rule.
 //! - Policies contain no secrets: passwords in URLs are refused, Secrets are referred to by name, in the policy's own
@@ -65,4 +65,4 @@ pub use secret::{SecretRef, Tls};
 pub use sidecar::{Auth, Quantity, ResourceAmounts, Resources, Sidecar};
 pub use status::{LockPolicyStatus, PodCounts};
 pub use validate::validate;
-pub use violation::{Violation, ViolationReason};
+pub use violation::Violation;

@@ -2,8 +2,6 @@
 //!
 //! They are part of the API: renaming one breaks running pods.
 
-/// API group of everything here.
-pub const GROUP: &str = "pawl.dev";
 /// API version, without the group.
 pub const VERSION: &str = "v1alpha1";
 /// `apiVersion` of a policy document.

@@ -4,10 +4,10 @@
 //! another server, one key has two holders in between: one at each server. With purpose `Correctness` such a change is therefore
 //! refused: by the API server (the rules below are part of the definition), by the operator and by a running sidecar.
 
+use kube::core::{Reason, Rule as CelRule};
 use serde::{Deserialize, Serialize};
 
-use crate::rule::CelText;
-use crate::{Backend, Chosen, Purpose, Violation, ViolationReason};
+use crate::{Backend, Chosen, Purpose, Violation};
 
 /// Where a policy stores its keys, and the purpose, which decides whether that may change.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -33,11 +33,7 @@ impl Place {
         }
         let broken = rules().into_iter().filter(|rule| !(rule.stays)(self, next));
         broken
-            .map(|rule| Violation {
-                path: format!("spec.{}", rule.field),
-                message: rule.message,
-                reason: ViolationReason::Forbidden,
-            })
+            .map(|rule| Violation::new(format!("spec.{}", rule.field), rule.message))
             .collect()
     }
 }
@@ -71,19 +67,14 @@ fn rules() -> Vec<Rule> {
 }
 
 /// The rules for the schema of `spec`. They use `oldSelf`, so the API server evaluates them on updates only.
-pub(crate) fn cel_rules() -> Vec<CelText> {
-    rules()
-        .into_iter()
-        .map(|rule| CelText {
-            rule: format!(
-                "(self.purpose != 'Correctness' && oldSelf.purpose != 'Correctness') || ({})",
-                rule.cel
-            ),
-            message: rule.message,
-            field: rule.field,
-            reason: ViolationReason::Forbidden,
-        })
-        .collect()
+pub(crate) fn cel_rules() -> impl Iterator<Item = CelRule> {
+    let neither = "self.purpose != 'Correctness' && oldSelf.purpose != 'Correctness'";
+    rules().into_iter().map(move |rule| {
+        CelRule::new(format!("({neither}) || ({})", rule.cel))
+            .message(rule.message.as_str())
+            .reason(Reason::FieldValueForbidden)
+            .field_path(format!(".{}", rule.field))
+    })
 }
 
 /// Matches the name of a Postgres database with its slash, and the socket that may follow it.

@@ -5,12 +5,12 @@ use pawl_lock::profile::{Class, Profile};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::backend::min_ttl;
-use crate::rule::{Rule, Ruled};
-use crate::violation::Violation;
+use crate::pattern::is_match;
+use crate::rule::Rule;
+use crate::rule::condition::{Condition, Test, has, is, is_not, millis};
 use crate::{
-    Acquire, Backend, BackendKind, Chosen, Jitter, Keys, Lease, LockPolicyStatus, Order, Place,
-    Purpose, Sidecar,
+    Acquire, ApiDuration, Backend, BackendKind, Keys, Lease, LockPolicyStatus, Place, Purpose,
+    Sidecar,
 };
 
 /// The backend that keeps the locks, how long leases live, and which keys may be locked.
@@ -65,7 +65,7 @@ use crate::{
     )
 )]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
-#[schemars(extend("x-kubernetes-validations" = LockPolicySpec::all_cel_rules()), transform = crate::schema::tidy)]
+#[schemars(transform = crate::schema::spec)]
 pub struct LockPolicySpec {
     /// The cost of a second holder of a lock: Efficiency (work is done twice) or Correctness (data is damaged).
     /// Correctness needs a backend of class Safe: postgres, etcd, zookeeper, kubernetes or bucket. Default Efficiency.
@@ -89,52 +89,23 @@ pub struct LockPolicySpec {
 
 /// The names of policies are DNS labels, because they are used in object, volume and directory names, in URLs, and in
 /// the annotation that lists policies.
-pub(crate) const NAME: &str = "^[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?$";
+const NAME: &str = "^[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?$";
 pub(crate) const NAME_MESSAGE: &str =
     "must be 1 to 63 lower-case letters, digits and -, starting and ending with a letter or digit";
 
 /// Whether a policy may have this name: a DNS label of at most 63 bytes.
 pub fn is_policy_name(name: &str) -> bool {
-    regex_lite::Regex::new(NAME).is_ok_and(|pattern| pattern.is_match(name))
+    is_match(NAME, name)
 }
 
 /// The rule has no path, because the schema of a resource does not include its metadata. So the message names the
 /// field.
 pub(crate) fn name_rule() -> kube::core::Rule {
-    let matches = format!("self.metadata.name.matches({})", crate::rule::quote(NAME));
+    let matches = Test::Matches(NAME.into()).cel("self.metadata.name");
     kube::core::Rule::new(matches).message(format!("metadata.name {NAME_MESSAGE}").as_str())
 }
 
 impl LockPolicySpec {
-    /// The violations in this value and in all values below it.
-    pub(crate) fn all_broken(&self, path: &str) -> Vec<Violation> {
-        let Self {
-            purpose: _,
-            backend,
-            lease,
-            acquire,
-            keys,
-            sidecar,
-        } = self;
-        let mut broken = self.broken(path);
-        broken.extend(backend.all_broken(&format!("{path}.backend")));
-        broken.extend(lease.broken(&format!("{path}.lease")));
-        broken.extend(acquire.broken(&format!("{path}.acquire")));
-        broken.extend(acquire.retry.broken(&format!("{path}.acquire.retry")));
-        broken.extend(keys.broken(&format!("{path}.keys")));
-        if let Some(resources) = &sidecar.resources {
-            broken.extend(resources.broken(&format!("{path}.sidecar.resources")));
-        }
-        broken
-    }
-
-    /// The rules for a document and the rules for a change.
-    fn all_cel_rules() -> Vec<kube::core::Rule> {
-        let mut rules = Self::cel_rules();
-        rules.extend(crate::place::cel_rules().into_iter().map(Into::into));
-        rules
-    }
-
     /// Where the policy stores its keys.
     pub fn place(&self) -> Place {
         Place {
@@ -143,104 +114,81 @@ impl LockPolicySpec {
             prefix: self.keys.prefix.clone(),
         }
     }
-
-    fn kind(&self) -> Option<BackendKind> {
-        self.backend.chosen().map(Chosen::kind)
-    }
 }
 
-impl Ruled for LockPolicySpec {
-    fn rules() -> Vec<Rule<Self>> {
-        let mut rules = purpose_rules();
-        rules.extend(redlock_rules());
-        rules.extend(ttl_floors());
-        rules
-    }
-}
-
-fn purpose_rules() -> Vec<Rule<LockPolicySpec>> {
-    let right = |class: Class| {
-        move |spec: &LockPolicySpec| {
-            spec.purpose != Purpose::Correctness
-                || spec.kind().is_none_or(|kind| kind.profile().class != class)
-        }
-    };
+pub(crate) fn rules() -> Vec<Rule> {
+    let disks = "each renewal waits for a majority's disks";
+    let unless_redlock = |condition| !has("backend.redlock") | condition;
     vec![
-        Rule::new(
-            "purpose",
-            "self.purpose != 'Correctness' || !(has(self.backend.redis) || has(self.backend.redlock))",
-            "Correctness needs a backend of class Safe (postgres, etcd, zookeeper, kubernetes, bucket): redis and redlock are BestEffort; use Efficiency and fencing at the resource",
-            right(Class::BestEffort),
-        )
-        .forbidden(),
-        Rule::new(
-            "purpose",
-            "self.purpose != 'Correctness' || !has(self.backend.memory)",
-            "Correctness needs a backend of class Safe (postgres, etcd, zookeeper, kubernetes, bucket): memory excludes only callers of the same sidecar",
-            right(Class::Local),
-        )
-        .forbidden(),
-    ]
-}
-
-fn redlock_rules() -> Vec<Rule<LockPolicySpec>> {
-    let is_redlock = |spec: &LockPolicySpec| spec.backend.redlock.is_some();
-    let is_queued = |spec: &LockPolicySpec| spec.kind().is_none_or(|kind| kind.profile().is_queued);
-    vec![
+        not_for_correctness(
+            Class::BestEffort,
+            "redis and redlock are BestEffort; use Efficiency and fencing at the resource",
+        ),
+        not_for_correctness(
+            Class::Local,
+            "memory excludes only callers of the same sidecar",
+        ),
         Rule::new(
             "acquire.order",
-            "!has(self.backend.redlock) || self.acquire.order != 'Fifo'",
+            !uses(|profile| !profile.is_queued) | is_not("acquire.order", "Fifo"),
             "redlock has no queue across its nodes: set acquire.order to Any",
-            move |spec: &LockPolicySpec| is_queued(spec) || spec.acquire.order != Order::Fifo,
         )
         .forbidden(),
         Rule::new(
             "acquire.retry.jitter",
-            "!has(self.backend.redlock) || self.acquire.retry.jitter == 'Full'",
+            unless_redlock(is("acquire.retry.jitter", "Full")),
             "redlock needs Full: callers that split the vote must not retry together",
-            move |spec: &LockPolicySpec| {
-                !is_redlock(spec) || spec.acquire.retry.jitter == Jitter::Full
-            },
         )
         .forbidden(),
-        // CEL cannot multiply durations.
         Rule::new(
-            "backend.redlock.nodeTimeout",
-            "!has(self.backend.redlock) || !has(self.backend.redlock.nodeTimeout) || duration(self.backend.redlock.nodeTimeout) + duration(self.backend.redlock.nodeTimeout) + duration(self.backend.redlock.nodeTimeout) + duration(self.backend.redlock.nodeTimeout) + duration(self.backend.redlock.nodeTimeout) <= duration(self.lease.ttl)",
+            NODE_TIMEOUT,
+            unless_redlock(!has(NODE_TIMEOUT) | is_fifth_of_ttl(NODE_TIMEOUT)),
             "must be at most a fifth of lease.ttl",
-            |spec: &LockPolicySpec| {
-                let timeout = spec
-                    .backend
-                    .redlock
-                    .as_ref()
-                    .and_then(|redlock| redlock.node_timeout);
-                timeout.is_none_or(|timeout| timeout.as_millis() * 5 <= spec.lease.ttl.as_millis())
-            },
         ),
+        shortest_ttl(&Profile::ETCD, disks),
+        shortest_ttl(&Profile::ZOOKEEPER, disks),
+        shortest_ttl(
+            &Profile::KUBERNETES,
+            "each renewal is a write to the API server",
+        ),
+        shortest_ttl(&Profile::BUCKET, "a write can take a second"),
     ]
 }
 
-/// The shortest `lease.ttl` of each backend whose profile has one of its own.
-fn ttl_floors() -> [Rule<LockPolicySpec>; 4] {
-    let disks = "each renewal waits for a majority's disks";
-    let floors = [
-        (Profile::ETCD, disks),
-        (Profile::ZOOKEEPER, disks),
-        (
-            Profile::KUBERNETES,
-            "each renewal is a write to the API server",
-        ),
-        (Profile::BUCKET, "a write can take a second"),
-    ];
-    floors.map(|(profile, reason)| {
-        let (name, least) = (profile.name, min_ttl(&profile));
-        Rule::new(
-            "lease.ttl",
-            format!("!has(self.backend.{name}) || duration(self.lease.ttl) >= duration('{least}')"),
-            format!("must be at least {least} with {name}: {reason}"),
-            move |spec: &LockPolicySpec| {
-                spec.kind().is_none_or(|kind| kind.as_str() != name) || spec.lease.ttl >= least
-            },
-        )
+const NODE_TIMEOUT: &str = "backend.redlock.nodeTimeout";
+
+/// The policy uses one of the backends with such a profile.
+fn uses(is_such: impl Fn(Profile) -> bool) -> Condition {
+    let kinds = BackendKind::ALL
+        .into_iter()
+        .filter(|kind| is_such(kind.profile()));
+    let any = kinds
+        .map(|kind| has(format!("backend.{kind}")))
+        .reduce(|a, b| a | b);
+    any.expect("a rule is about at least one backend")
+}
+
+fn not_for_correctness(class: Class, reason: &str) -> Rule {
+    let condition = is_not("purpose", "Correctness") | !uses(|profile| profile.class == class);
+    let safe =
+        "Correctness needs a backend of class Safe (postgres, etcd, zookeeper, kubernetes, bucket)";
+    Rule::new("purpose", condition, format!("{safe}: {reason}")).forbidden()
+}
+
+/// CEL cannot multiply durations.
+fn is_fifth_of_ttl(path: &'static str) -> Condition {
+    let sum = vec![format!("duration(self.{path})"); 5].join(" + ");
+    Condition::new(format!("{sum} <= duration(self.lease.ttl)"), move |spec| {
+        millis(spec, path).map(|time| 5 * time) <= millis(spec, "lease.ttl")
     })
+}
+
+fn shortest_ttl(profile: &Profile, reason: &str) -> Rule {
+    let (name, least) = (profile.name, u64::from(profile.min_ttl.as_millis()));
+    let shown = ApiDuration::from_millis(least);
+    let cel = format!("duration(self.lease.ttl) >= duration('{shown}')");
+    let is_long = Condition::new(cel, move |spec| millis(spec, "lease.ttl") >= Some(least));
+    let condition = !has(format!("backend.{name}")) | is_long;
+    let message = format!("must be at least {shown} with {name}: {reason}");
+    Rule::new("lease.ttl", condition, message)
 }

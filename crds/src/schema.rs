@@ -4,12 +4,32 @@ use schemars::Schema;
 use schemars::transform::transform_subschemas;
 use serde_json::{Map, Value, json};
 
+use crate::rule::{RULES, Rule};
+
+/// Converts the schema of `spec`, and adds the rules to the objects that they belong to.
+pub(crate) fn spec(schema: &mut Schema) {
+    tidy(schema);
+    for (path, rules) in RULES {
+        let mut rules: Vec<_> = rules().into_iter().map(Rule::into_cel).collect();
+        if path.is_empty() {
+            rules.extend(crate::place::cel_rules());
+        }
+        let pointer: Vec<_> = path
+            .split_terminator('.')
+            .flat_map(|name| ["/properties/", name])
+            .collect();
+        let object = schema.pointer_mut(&pointer.concat());
+        object.expect("rules belong to objects of the schema")["x-kubernetes-validations"] =
+            json!(rules);
+    }
+}
+
 /// Converts a schema and all schemas below it.
 ///
 /// - Removes `null`: an absent field and a `null` one mean the same. The API server drops a `null` unless the schema
 ///   says `nullable`, and so does [`crate::validate`].
 /// - Removes `additionalProperties: false`, which structural schemas forbid. Unknown fields are refused all the same.
-/// - Replaces integer formats by those that `OpenAPI` defines.
+/// - Replaces the format `uint32`, which `OpenAPI` does not define.
 /// - Joins the lines of descriptions.
 pub(crate) fn tidy(schema: &mut Schema) {
     transform_subschemas(&mut tidy, schema);
@@ -25,15 +45,11 @@ pub(crate) fn tidy(schema: &mut Schema) {
     if fields.get("default").is_some_and(Value::is_null) {
         fields.remove("default");
     }
-    if let Some(format @ ("uint" | "uint8" | "uint16" | "uint32" | "uint64")) =
-        fields.get("format").and_then(Value::as_str)
+    if fields
+        .get("format")
+        .is_some_and(|format| format == "uint32")
     {
-        let format = if matches!(format, "uint32" | "uint64" | "uint") {
-            "int64"
-        } else {
-            "int32"
-        };
-        fields.insert("format".to_owned(), json!(format));
+        fields.insert("format".to_owned(), json!("int64"));
     }
     if let Some(Value::String(text)) = fields.get_mut("description") {
         *text = unwrap_lines(text);

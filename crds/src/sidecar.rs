@@ -3,11 +3,12 @@
 use std::borrow::Cow;
 use std::fmt;
 
-use regex_lite::Regex;
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::{Deserialize, Deserializer, Serialize, de};
 
-use crate::rule::{Rule, Ruled};
+use crate::pattern::is_match;
+use crate::rule::Rule;
+use crate::rule::condition::{Condition, get, has, member};
 
 /// Which processes of the pod may call the lock API.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize, JsonSchema)]
@@ -36,7 +37,6 @@ pub struct Sidecar {
 /// Resources as in a container.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
-#[schemars(extend("x-kubernetes-validations" = Resources::cel_rules()))]
 pub struct Resources {
     /// Amounts that the scheduler reserves.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -47,46 +47,26 @@ pub struct Resources {
     pub limits: Option<ResourceAmounts>,
 }
 
-impl Ruled for Resources {
-    fn rules() -> Vec<Rule<Self>> {
-        fn fits(
-            field: &'static str,
-            name: &str,
-            get: fn(&ResourceAmounts) -> Option<&Quantity>,
-        ) -> Rule<Resources> {
-            // CEL does not allow a hyphen in a name, and a field path allows it only in brackets. So the message names
-            // that amount.
-            let member = name.replace('-', "__dash__");
-            let subject = if field.ends_with(name) {
-                String::new()
-            } else {
-                format!("{name} ")
-            };
-            Rule::new(
-                field,
-                format!(
-                    "!has(self.requests) || !has(self.limits) || !has(self.requests.{member}) || !has(self.limits.{member}) || quantity(string(self.requests.{member})).compareTo(quantity(string(self.limits.{member}))) <= 0"
-                ),
-                format!("{subject}must not be more than limits.{name}"),
-                move |resources: &Resources| {
-                    let request = resources.requests.as_ref().and_then(get);
-                    let limit = resources.limits.as_ref().and_then(get);
-                    request
-                        .zip(limit)
-                        .is_none_or(|(request, limit)| request.micros() <= limit.micros())
-                },
-            )
-        }
-        vec![
-            fits("requests.cpu", "cpu", |amounts| amounts.cpu.as_ref()),
-            fits("requests.memory", "memory", |amounts| {
-                amounts.memory.as_ref()
-            }),
-            fits("requests", "ephemeral-storage", |amounts| {
-                amounts.ephemeral_storage.as_ref()
-            }),
-        ]
-    }
+pub(crate) fn rules() -> Vec<Rule> {
+    // A field path allows a hyphen only in brackets. So the message names that amount.
+    vec![
+        fits("requests.cpu", "", "cpu"),
+        fits("requests.memory", "", "memory"),
+        fits("requests", "ephemeral-storage ", "ephemeral-storage"),
+    ]
+}
+
+/// The request of a resource is within its limit.
+fn fits(field: &'static str, subject: &str, name: &str) -> Rule {
+    let (request, limit) = (format!("requests.{name}"), format!("limits.{name}"));
+    let absent = !has("requests") | !has("limits") | !has(&request) | !has(&limit);
+    let message = format!("{subject}must not be more than {limit}");
+    let [less, more] = [&request, &limit].map(|path| format!("quantity(string({}))", member(path)));
+    let within = Condition::new(format!("{less}.compareTo({more}) <= 0"), move |value| {
+        let micros = |path| Some(Quantity::deserialize(get(value, path)).ok()?.micros());
+        micros(&request) <= micros(&limit)
+    });
+    Rule::new(field, absent | within, message)
 }
 
 /// Amounts of the resources that a sidecar uses.
@@ -120,7 +100,7 @@ impl Quantity {
 
     /// Whether the schema accepts the quantity.
     pub fn is_valid(&self) -> bool {
-        Regex::new(Self::PATTERN).is_ok_and(|pattern| pattern.is_match(&self.0))
+        is_match(Self::PATTERN, &self.0)
     }
 
     /// The value in millionths; 0 for a text that the schema does not accept.

@@ -1,20 +1,11 @@
 //! The API server's verdict without an API server.
 
-use std::sync::LazyLock;
-
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use serde_json::Value;
 
-use crate::LockPolicy;
 use crate::names::{API_VERSION, DEFAULT_NAMESPACE, KIND};
-use crate::pattern::is_match;
-use crate::policy::{NAME, NAME_MESSAGE};
-use crate::structure::Node;
-use crate::violation::{Violation, ViolationReason};
-
-/// Compiled at the first use.
-static SCHEMA: LazyLock<Node> =
-    LazyLock::new(|| Node::root().expect("a test holds the schema's file to what is understood"));
+use crate::policy::{NAME_MESSAGE, is_policy_name};
+use crate::{LockPolicy, Violation, rule, structure};
 
 /// Checks a document and reads it: structure, bounds, unknown fields, then the rules between fields.
 ///
@@ -26,57 +17,37 @@ static SCHEMA: LazyLock<Node> =
 /// Everything that is wrong, as far as it can be told: rules between fields are only looked at when each field is right in
 /// itself. Never empty.
 pub fn validate(document: &Value) -> Result<LockPolicy, Vec<Violation>> {
-    let Value::Object(fields) = document else {
-        return Err(vec![Violation::new(
-            "",
-            ViolationReason::Invalid,
-            "must be an object",
-        )]);
+    let Value::Object(mut fields) = document.clone() else {
+        return Err(vec![Violation::new("", "must be an object")]);
     };
     let mut wrong = Vec::new();
     for (name, expected) in [("apiVersion", API_VERSION), ("kind", KIND)] {
-        match fields.get(name) {
-            None | Some(Value::Null) => {
-                wrong.push(Violation::new(
-                    name,
-                    ViolationReason::Required,
-                    "is required",
-                ));
-            }
-            Some(Value::String(text)) if text == expected => {}
-            Some(_) => {
-                wrong.push(Violation::new(
-                    name,
-                    ViolationReason::Invalid,
-                    format!("must be {expected}"),
-                ));
-            }
+        match fields.remove(name).unwrap_or_default() {
+            Value::Null => wrong.push(Violation::new(name, "is required")),
+            found if found == expected => {}
+            _ => wrong.push(Violation::new(name, format!("must be {expected}"))),
         }
     }
-    let metadata = metadata(fields.get("metadata"), &mut wrong);
-
-    let mut fields = fields.clone();
+    let metadata = metadata(fields.remove("metadata"), &mut wrong);
+    let metadata = metadata.map_err(|violation| wrong.push(violation));
     fields.remove("status");
-    let mut document = Value::Object(fields);
-    SCHEMA.drop_nulls(&mut document);
-    SCHEMA.check(&document, "", &mut wrong);
-    if !wrong.is_empty() {
+    structure::check(&mut fields, &mut wrong);
+    let (Ok(metadata), true) = (metadata, wrong.is_empty()) else {
         return Err(wrong);
-    }
+    };
 
-    let mut policy: LockPolicy = serde_json::from_value(document).map_err(|error| {
-        vec![Violation::new(
-            "",
-            ViolationReason::Invalid,
-            error.to_string(),
-        )]
-    })?;
-    let broken = policy.spec.all_broken("spec");
+    let unreadable = |error: serde_json::Error| vec![Violation::new("", error.to_string())];
+    let spec = serde_json::from_value(fields["spec"].take()).map_err(unreadable)?;
+    // The types have filled in the defaults, which the rules expect.
+    let broken = rule::violations(&serde_json::to_value(&spec).map_err(unreadable)?);
     if !broken.is_empty() {
         return Err(broken);
     }
-    policy.metadata = metadata;
-    Ok(policy)
+    Ok(LockPolicy {
+        metadata,
+        spec,
+        status: None,
+    })
 }
 
 /// Fields of `metadata` that exist. Most are the API server's, and come along in what `kubectl get -o yaml` writes.
@@ -98,63 +69,26 @@ const METADATA: [&str; 15] = [
     "uid",
 ];
 
-fn metadata(value: Option<&Value>, wrong: &mut Vec<Violation>) -> ObjectMeta {
+/// The error is a fault that keeps the metadata from being read. Others are added to `wrong`.
+fn metadata(value: Option<Value>, wrong: &mut Vec<Violation>) -> Result<ObjectMeta, Violation> {
     let Some(Value::Object(fields)) = value else {
-        wrong.push(Violation::new(
-            "metadata",
-            ViolationReason::Required,
-            "is required, with a name",
-        ));
-        return ObjectMeta::default();
+        return Err(Violation::new("metadata", "is required, with a name"));
     };
-    for name in fields
+    let unknown = fields
         .keys()
-        .filter(|name| !METADATA.contains(&name.as_str()))
-    {
-        let path = format!("metadata.{}", name.escape_debug());
-        wrong.push(Violation::new(
-            &path,
-            ViolationReason::Unknown,
-            "is not a field",
-        ));
+        .filter(|name| !METADATA.contains(&name.as_str()));
+    wrong.extend(unknown.map(|name| Violation::unknown("metadata.", name)));
+    let mut metadata: ObjectMeta = serde_json::from_value(Value::Object(fields))
+        .map_err(|error| Violation::new("metadata", error.to_string()))?;
+    match metadata.name.as_deref().map(is_policy_name) {
+        None => wrong.push(Violation::new("metadata.name", "is required")),
+        Some(false) => wrong.push(Violation::new("metadata.name", NAME_MESSAGE)),
+        Some(true) => {}
     }
-    let mut metadata = match serde_json::from_value::<ObjectMeta>(Value::Object(fields.clone())) {
-        Ok(metadata) => metadata,
-        Err(error) => {
-            wrong.push(Violation::new(
-                "metadata",
-                ViolationReason::Invalid,
-                error.to_string(),
-            ));
-            return ObjectMeta::default();
-        }
-    };
-    match &metadata.name {
-        None => wrong.push(Violation::new(
-            "metadata.name",
-            ViolationReason::Required,
-            "is required",
-        )),
-        Some(name) if !is_match(NAME, name) => {
-            wrong.push(Violation::new(
-                "metadata.name",
-                ViolationReason::Invalid,
-                NAME_MESSAGE,
-            ));
-        }
-        Some(_) => {}
+    if !is_policy_name(metadata.namespace.get_or_insert(DEFAULT_NAMESPACE.into())) {
+        wrong.push(Violation::new("metadata.namespace", NAME_MESSAGE));
     }
-    let namespace = metadata
-        .namespace
-        .get_or_insert_with(|| DEFAULT_NAMESPACE.to_owned());
-    if !is_match(NAME, namespace) {
-        wrong.push(Violation::new(
-            "metadata.namespace",
-            ViolationReason::Invalid,
-            NAME_MESSAGE,
-        ));
-    }
-    metadata
+    Ok(metadata)
 }
 
 #[cfg(test)]

@@ -9,32 +9,18 @@ pub struct Violation {
     pub path: String,
     /// The fault or the requirement, as the rest of a sentence that begins with the path.
     pub message: String,
-    /// The kind of the fault.
-    pub reason: ViolationReason,
-}
-
-/// The kind of a fault.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
-pub enum ViolationReason {
-    /// The value has the wrong type or is out of its bounds.
-    Invalid,
-    /// The value is valid on its own, but not in combination with others, or not allowed at all.
-    Forbidden,
-    /// The field is missing.
-    Required,
-    /// The value occurs more than once.
-    Duplicate,
-    /// The field does not exist.
-    Unknown,
 }
 
 impl Violation {
-    pub(crate) fn new(path: &str, reason: ViolationReason, message: impl Into<String>) -> Self {
-        Self {
-            path: path.to_owned(),
-            message: message.into(),
-            reason,
-        }
+    pub(crate) fn new(path: impl Into<String>, message: impl Into<String>) -> Self {
+        let (path, message) = (path.into(), message.into());
+        Self { path, message }
+    }
+
+    /// A field that does not exist. Its name is from the document, so it is shortened and escaped to fit into a log line.
+    pub(crate) fn unknown(prefix: &str, name: &str) -> Self {
+        let name: String = name.chars().take(64).flat_map(char::escape_debug).collect();
+        Self::new(format!("{prefix}{name}"), "is not a field")
     }
 }
 

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 
 use kube::CustomResourceExt;
 use kube_cel::{CompiledSchema, Validator, apply_defaults, compile_schema};
-use pawl_crds::{LockPolicy, Violation, ViolationReason, validate};
+use pawl_crds::{LockPolicy, Violation, validate};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -221,9 +221,7 @@ fn every_refused_policy_names_its_field_and_both_judges_agree() {
             "{}: {violations:?}",
             case.name
         );
-        let unknown = violations
-            .iter()
-            .any(|v| v.reason == ViolationReason::Unknown);
+        let unknown = violations.iter().any(|v| v.message == "is not a field");
         assert_eq!(
             unknown,
             case.by == By::Strict || case.name == "misspelt labels",

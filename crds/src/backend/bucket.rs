@@ -4,13 +4,17 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::address::{self, MAX_ADDRESS, Port, User};
-use crate::rule::{At, Rule, Ruled};
+use crate::rule::Rule;
+use crate::rule::condition::{
+    At,
+    Test::{Matches, StartsWith},
+    has,
+};
 use crate::{SecretRef, Tls};
 
 /// A bucket whose server has conditional writes.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
-#[schemars(extend("x-kubernetes-validations" = Bucket::cel_rules()))]
 pub struct Bucket {
     /// The bucket and an optional folder in it: `s3://bucket/prefix`, `gs://bucket/prefix` or `az://container/prefix`. Up to 512
     /// characters.
@@ -33,46 +37,29 @@ pub struct Bucket {
     pub tls: Option<Tls>,
 }
 
-impl Ruled for Bucket {
-    fn rules() -> Vec<Rule<Self>> {
-        let mut rules = address::rules(
-            At::Optional("endpoint"),
-            &address::url(
-                "https?",
-                User::Refused,
-                Port::Optional,
-                "(/[A-Za-z0-9_-]+)*",
-            ),
-            "must be http://host:port or https://host:port",
-            |bucket: &Self| bucket.endpoint.as_deref().into_iter().collect(),
-        );
-        rules.extend([
-            Rule::matching(
-                At::One("url"),
-                "^(s3|gs|az)://[a-z0-9][a-z0-9._-]+(/[A-Za-z0-9_-][A-Za-z0-9._-]*)*/?$",
-                "must be s3://bucket/prefix, gs://bucket/prefix or az://container/prefix",
-                |bucket: &Self| vec![bucket.url.as_str()],
-            ),
-            Rule::new(
-                "endpoint",
-                "!self.url.startsWith('az://') || has(self.endpoint)",
-                "is needed with az://, such as https://account.blob.core.windows.net",
-                |bucket: &Self| !bucket.url.starts_with("az://") || bucket.endpoint.is_some(),
-            ),
-            Rule::new(
-                "tls",
-                "!has(self.tls) || !has(self.endpoint) || self.endpoint.startsWith('https://')",
-                "needs an https:// endpoint",
-                |bucket: &Self| {
-                    bucket.tls.is_none()
-                        || bucket
-                            .endpoint
-                            .iter()
-                            .all(|url| url.starts_with("https://"))
-                },
-            )
-            .forbidden(),
-        ]);
-        rules
-    }
+pub(crate) fn rules() -> Vec<Rule> {
+    let (url, endpoint) = (At::One("url"), At::Optional("endpoint"));
+    let grammar = address::url(
+        "https?",
+        User::Refused,
+        Port::Optional,
+        "(/[A-Za-z0-9_-]+)*",
+    );
+    let shape = "must be http://host:port or https://host:port";
+    let mut rules = address::rules(endpoint, grammar, shape);
+    let tls = !has("tls") | endpoint.all(StartsWith("https://"));
+    rules.extend([
+        Rule::texts(
+            url,
+            Matches("^(s3|gs|az)://[a-z0-9][a-z0-9._-]+(/[A-Za-z0-9_-][A-Za-z0-9._-]*)*/?$".into()),
+            "must be s3://bucket/prefix, gs://bucket/prefix or az://container/prefix",
+        ),
+        Rule::new(
+            "endpoint",
+            url.all(!StartsWith("az://")) | has("endpoint"),
+            "is needed with az://, such as https://account.blob.core.windows.net",
+        ),
+        Rule::new("tls", tls, "needs an https:// endpoint").forbidden(),
+    ]);
+    rules
 }

@@ -4,13 +4,13 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::address::{self, MAX_ADDRESS, Port, User};
-use crate::rule::{At, Rule, Ruled};
+use crate::rule::Rule;
+use crate::rule::condition::{At, Test::StartsWith, has};
 use crate::{SecretRef, Tls};
 
 /// etcd 3.4 or newer.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
-#[schemars(extend("x-kubernetes-validations" = Etcd::cel_rules()))]
 pub struct Etcd {
     /// Client URLs of the members of one cluster: http://host:port, or https:// for TLS. Port 2379 when left out. 1 to 9, all
     /// different, up to 512 characters each.
@@ -28,26 +28,12 @@ pub struct Etcd {
     pub tls: Option<Tls>,
 }
 
-impl Ruled for Etcd {
-    fn rules() -> Vec<Rule<Self>> {
-        let mut rules = address::rules(
-            At::Each("endpoints"),
-            &address::url("https?", User::Refused, Port::Optional, ""),
-            "must be http://host:port or https://host:port each",
-            |etcd: &Self| etcd.endpoints.iter().map(String::as_str).collect(),
-        );
-        rules.push(
-            Rule::new(
-                "tls",
-                "!has(self.tls) || self.endpoints.all(x, x.startsWith('https://'))",
-                "needs https:// endpoints",
-                |etcd: &Self| {
-                    etcd.tls.is_none()
-                        || etcd.endpoints.iter().all(|url| url.starts_with("https://"))
-                },
-            )
-            .forbidden(),
-        );
-        rules
-    }
+pub(crate) fn rules() -> Vec<Rule> {
+    let endpoints = At::Each("endpoints");
+    let grammar = address::url("https?", User::Refused, Port::Optional, "");
+    let shape = "must be http://host:port or https://host:port each";
+    let mut rules = address::rules(endpoints, grammar, shape);
+    let tls = !has("tls") | endpoints.all(StartsWith("https://"));
+    rules.push(Rule::new("tls", tls, "needs https:// endpoints").forbidden());
+    rules
 }

@@ -4,7 +4,12 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::address::{self, MAX_ADDRESS};
-use crate::rule::{At, Rule, Ruled};
+use crate::rule::Rule;
+use crate::rule::condition::{
+    At,
+    Test::{Contains, StartsWith},
+    has,
+};
 use crate::{SecretRef, Tls};
 
 /// The most servers that a URL names.
@@ -27,7 +32,6 @@ pub enum PostgresMode {
 /// `PostgreSQL` 12 or newer.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
-#[schemars(extend("x-kubernetes-validations" = Postgres::cel_rules()))]
 pub struct Postgres {
     /// The server and database: postgres://host:port/database. Port 5432 when left out. A user name may stand before the
     /// host, a password may not: it belongs into the Secret. Up to 8 servers of one cluster may be named, as in
@@ -59,36 +63,16 @@ fn default_schema() -> String {
     "pawl".to_owned()
 }
 
-impl Ruled for Postgres {
-    fn rules() -> Vec<Rule<Self>> {
-        let mut rules = address::rules(
-            At::One("url"),
-            &format!(
-                "{}|{AT_SOCKET}",
-                address::url_of_cluster("postgres(ql)?", MAX_SERVERS, DATABASE)
-            ),
-            "must be postgres://host:port/database, with up to 8 servers host:port,host:port and without parameters, or \
-             postgres:///database?host=/directory for a Unix socket",
-            |postgres: &Self| vec![postgres.url.as_str()],
-        );
-        rules.push(
-            Rule::new(
-                "tls",
-                "!has(self.tls) || !self.url.contains('?host=/')",
-                "must be absent with a Unix socket, which has no TLS and does not leave the machine",
-                |postgres: &Self| postgres.tls.is_none() || !postgres.url.contains("?host=/"),
-            )
-            .forbidden(),
-        );
-        rules.push(
-            Rule::new(
-                "schema",
-                "!self.schema.startsWith('pg_')",
-                "must not start with pg_, which PostgreSQL keeps for itself",
-                |postgres: &Self| !postgres.schema.starts_with("pg_"),
-            )
-            .forbidden(),
-        );
-        rules
-    }
+pub(crate) fn rules() -> Vec<Rule> {
+    let servers = address::url_of_cluster("postgres(ql)?", MAX_SERVERS, DATABASE);
+    let shape = "must be postgres://host:port/database, with up to 8 servers host:port,host:port and without parameters, or \
+                 postgres:///database?host=/directory for a Unix socket";
+    let mut rules = address::rules(At::One("url"), format!("{servers}|{AT_SOCKET}"), shape);
+    let tls = !has("tls") | At::One("url").all(!Contains("?host=/"));
+    let no_tls =
+        "must be absent with a Unix socket, which has no TLS and does not leave the machine";
+    let reserved = "must not start with pg_, which PostgreSQL keeps for itself";
+    rules.push(Rule::new("tls", tls, no_tls).forbidden());
+    rules.push(Rule::texts(At::One("schema"), !StartsWith("pg_"), reserved).forbidden());
+    rules
 }

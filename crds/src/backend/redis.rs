@@ -6,7 +6,9 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::address::{self, MAX_ADDRESS, Port, User};
-use crate::rule::{At, Rule, Ruled};
+use crate::duration::HOUR;
+use crate::rule::Rule;
+use crate::rule::condition::{At, Test::StartsWith, has};
 use crate::{ApiDuration, SecretRef, Tls};
 
 /// Path of a Redis URL: the number of the database.
@@ -21,13 +23,7 @@ const AT_SOCKET: &str = "^unix:///[A-Za-z0-9_./-]{1,106}([?]db=[0-9]{1,5})?$";
 /// sets the time for all of it, also that of another policy with the same `keys.prefix`. So the shortest time outlasts the
 /// longest ttl (1h) and the longest `lockDelay` after it (10m) of any policy, and leaves 50 minutes for clocks: that of a server
 /// that is corrected, or that of a replica which takes over.
-const KEEP_TOKENS: RangeInclusive<ApiDuration> =
-    ApiDuration::from_secs(2 * 3_600)..=ApiDuration::from_secs(30 * 86_400);
-
-/// The rule of `keepTokens`, the same for one server and for the nodes of a quorum.
-pub(crate) fn keep_tokens_rule<T: 'static>(get: fn(&T) -> Option<ApiDuration>) -> Rule<T> {
-    Rule::within("keepTokens", KEEP_TOKENS, get)
-}
+pub(crate) const KEEP_TOKENS: RangeInclusive<u64> = 2 * HOUR..=720 * HOUR;
 
 /// What to do when the server may evict keys, and so forget locks.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize, JsonSchema)]
@@ -42,7 +38,6 @@ pub enum Eviction {
 /// One Redis or Valkey. Exactly one of url, sentinel and cluster says where it is.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
-#[schemars(extend("x-kubernetes-validations" = Redis::cel_rules()))]
 pub struct Redis {
     /// A standalone server: redis://host:port/database, or rediss:// for TLS. Port 6379 and database 0 when left out. A
     /// user name may stand before the host, a password may not: it belongs into the Secret. For a Unix socket on the
@@ -80,7 +75,6 @@ pub struct Redis {
 /// A primary that Redis Sentinel finds.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
-#[schemars(extend("x-kubernetes-validations" = RedisSentinel::cel_rules()))]
 pub struct RedisSentinel {
     /// Name of the primary, as in the Sentinels' configuration. 1 to 128 characters of letters, digits, dot,
     /// underscore and hyphen.
@@ -106,7 +100,6 @@ pub struct RedisSentinel {
 /// A Redis Cluster.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
-#[schemars(extend("x-kubernetes-validations" = RedisCluster::cel_rules()))]
 pub struct RedisCluster {
     /// Nodes to ask first for the rest of the cluster, host:port each. 1 to 15, all different.
     #[schemars(
@@ -149,59 +142,27 @@ impl Redis {
     }
 }
 
-impl Ruled for Redis {
-    fn rules() -> Vec<Rule<Self>> {
-        let mut rules = vec![Rule::whole(
-            "(has(self.url) ? 1 : 0) + (has(self.sentinel) ? 1 : 0) + (has(self.cluster) ? 1 : 0) == 1",
-            "must have exactly one of url, sentinel, cluster",
-            |redis: &Self| redis.topology().is_some(),
-        )];
-        rules.extend(address::rules(
-            At::Optional("url"),
-            &format!(
-                "{}|{AT_SOCKET}",
-                address::url(SCHEMES, User::Allowed, Port::Optional, DATABASE)
-            ),
-            "must be redis://host:port/database, rediss://host:port/database or unix:///path/of/the.sock",
-            |redis: &Self| redis.url.iter().map(String::as_str).collect(),
-        ));
-        rules.push(
-            Rule::new(
-                "tls",
-                "!has(self.tls) || !has(self.url) || self.url.startsWith('rediss://')",
-                "needs a rediss:// URL; a Unix socket has no TLS",
-                |redis: &Self| {
-                    redis.tls.is_none()
-                        || redis
-                            .url
-                            .as_deref()
-                            .is_none_or(|url| url.starts_with("rediss://"))
-                },
-            )
-            .forbidden(),
-        );
-        rules.push(keep_tokens_rule(|redis: &Self| redis.keep_tokens));
-        rules
-    }
+pub(crate) fn rules() -> Vec<Rule> {
+    let url = At::Optional("url");
+    let server = address::url(SCHEMES, User::Allowed, Port::Optional, DATABASE);
+    let shape = "must be redis://host:port/database, rediss://host:port/database or unix:///path/of/the.sock";
+    let tls = !has("tls") | url.all(StartsWith("rediss://"));
+    let mut rules = vec![Rule::one_of(["url", "sentinel", "cluster"])];
+    rules.extend(address::rules(url, format!("{server}|{AT_SOCKET}"), shape));
+    rules.extend([
+        Rule::new(
+            "tls",
+            tls,
+            "needs a rediss:// URL; a Unix socket has no TLS",
+        )
+        .forbidden(),
+        Rule::within("keepTokens", KEEP_TOKENS),
+    ]);
+    rules
 }
 
-fn node_rules<T: 'static>(get: fn(&T) -> Vec<&str>) -> Vec<Rule<T>> {
-    address::rules(
-        At::Each("nodes"),
-        &address::host_and_port(Port::Required),
-        "must be host:port each",
-        get,
-    )
-}
-
-impl Ruled for RedisSentinel {
-    fn rules() -> Vec<Rule<Self>> {
-        node_rules(|sentinel: &Self| sentinel.nodes.iter().map(String::as_str).collect())
-    }
-}
-
-impl Ruled for RedisCluster {
-    fn rules() -> Vec<Rule<Self>> {
-        node_rules(|cluster: &Self| cluster.nodes.iter().map(String::as_str).collect())
-    }
+/// The rules of `sentinel` and `cluster`.
+pub(crate) fn node_rules() -> Vec<Rule> {
+    let shape = "must be host:port each";
+    address::rules(At::Each("nodes"), address::host_and_port(), shape)
 }

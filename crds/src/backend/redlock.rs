@@ -4,16 +4,18 @@ use std::collections::BTreeSet;
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+use serde_json::Value;
 
-use super::redis::{DATABASE, SCHEMES, keep_tokens_rule};
+use super::redis::{DATABASE, KEEP_TOKENS, SCHEMES};
 use crate::address::{self, MAX_ADDRESS, Port, User};
-use crate::rule::{At, Rule, Ruled};
+use crate::duration::SECOND;
+use crate::rule::Rule;
+use crate::rule::condition::{At, Condition, Test::StartsWith, has};
 use crate::{ApiDuration, SecretRef, Tls};
 
 /// Independent Redis servers that decide by majority (Redlock).
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
-#[schemars(extend("x-kubernetes-validations" = Redlock::cel_rules()))]
 pub struct Redlock {
     /// The servers: independent of each other, none a replica of another. 3 to 15, an odd number, all different.
     #[schemars(length(min = 3, max = 15), extend("x-kubernetes-list-type" = "atomic"))]
@@ -45,75 +47,48 @@ pub struct RedlockNode {
     pub url: String,
 }
 
-impl Redlock {
-    /// How long one node may take to answer an operation on a lease of this `ttl`: what the policy says, never more
-    /// than a fifth of the ttl; else a twentieth of it, between 5 ms and 250 ms.
-    pub fn node_timeout_for(&self, ttl: ApiDuration) -> ApiDuration {
-        match self.node_timeout {
-            Some(timeout) => timeout.min(ApiDuration::from_millis((ttl.as_millis() / 5).max(1))),
-            None => ApiDuration::from_millis((ttl.as_millis() / 20).clamp(5, 250)),
-        }
-    }
-
-    /// The entries whose server an earlier entry has already.
-    fn repeated(&self) -> Vec<String> {
-        let server = |node: &RedlockNode| node.url.split('/').nth(2).map(str::to_ascii_lowercase);
-        let mut seen = BTreeSet::new();
-        let repeated = |(_, node): &(usize, &RedlockNode)| {
-            server(node).is_some_and(|server| !seen.insert(server))
-        };
-        let repeated = self.nodes.iter().enumerate().filter(repeated);
-        repeated
-            .map(|(index, _)| format!("[{index}].url"))
-            .collect()
-    }
+pub(crate) fn rules() -> Vec<Rule> {
+    let is_odd = Condition::new("size(self.nodes) % 2 == 1", |redlock| {
+        nodes(redlock).count() % 2 == 1
+    });
+    let mut rules = vec![
+        Rule::new(
+            "nodes",
+            is_odd,
+            "must be an odd number of nodes, so that there is always a majority",
+        ),
+        // Host and port, whatever the database and the letters' case; another rule reports an address without them.
+        Rule::with_faults(
+            "nodes",
+            "self.nodes.all(x, !x.url.contains('//') || self.nodes.exists_one(y, y.url.contains('//') && y.url.lowerAscii().split('/')[2] == x.url.lowerAscii().split('/')[2]))",
+            "must be different servers: no host and port twice, also not with another database",
+            repeated,
+        ),
+    ];
+    let urls = At::EachIn("nodes", "url");
+    let grammar = address::url(SCHEMES, User::Refused, Port::Required, DATABASE);
+    let shape =
+        "must be redis://host:port or rediss://host:port each, without user name and with the port";
+    let tls = !has("tls") | urls.all(StartsWith("rediss://"));
+    rules.extend(address::rules(urls, grammar, shape));
+    rules.extend([
+        Rule::within("nodeTimeout", 1..=10 * SECOND),
+        Rule::new("tls", tls, "needs rediss:// URLs").forbidden(),
+        Rule::within("keepTokens", KEEP_TOKENS),
+    ]);
+    rules
 }
 
-impl Ruled for Redlock {
-    fn rules() -> Vec<Rule<Self>> {
-        let mut rules = vec![
-            Rule::new(
-                "nodes",
-                "size(self.nodes) % 2 == 1",
-                "must be an odd number of nodes, so that there is always a majority",
-                |redlock: &Self| redlock.nodes.len() % 2 == 1,
-            ),
-            // Host and port, whatever the database and the letters' case; an address without them is told by another rule.
-            Rule::with_faults(
-                "nodes",
-                "self.nodes.all(x, !x.url.contains('//') || self.nodes.exists_one(y, y.url.contains('//') && y.url.lowerAscii().split('/')[2] == x.url.lowerAscii().split('/')[2]))",
-                "must be different servers: no host and port twice, also not with another database",
-                Self::repeated,
-            )
-            .duplicate(),
-        ];
-        rules.extend(address::rules(
-            At::EachIn("nodes", "url"),
-            &address::url(SCHEMES, User::Refused, Port::Required, DATABASE),
-            "must be redis://host:port or rediss://host:port each, without user name and with the port",
-            |redlock: &Self| redlock.nodes.iter().map(|node| node.url.as_str()).collect(),
-        ));
-        rules.push(Rule::within(
-            "nodeTimeout",
-            ApiDuration::from_millis(1)..=ApiDuration::from_secs(10),
-            |redlock: &Self| redlock.node_timeout,
-        ));
-        rules.push(
-            Rule::new(
-                "tls",
-                "!has(self.tls) || self.nodes.all(x, x.url.startsWith('rediss://'))",
-                "needs rediss:// URLs",
-                |redlock: &Self| {
-                    redlock.tls.is_none()
-                        || redlock
-                            .nodes
-                            .iter()
-                            .all(|node| node.url.starts_with("rediss://"))
-                },
-            )
-            .forbidden(),
-        );
-        rules.push(keep_tokens_rule(|redlock: &Self| redlock.keep_tokens));
-        rules
-    }
+fn nodes(redlock: &Value) -> impl Iterator<Item = &Value> {
+    redlock["nodes"].as_array().into_iter().flatten()
+}
+
+/// The entries whose server an earlier entry has already.
+fn repeated(redlock: &Value) -> Vec<String> {
+    let mut seen = BTreeSet::new();
+    let repeated = nodes(redlock).enumerate().filter_map(|(index, node)| {
+        let server = node["url"].as_str()?.split('/').nth(2)?;
+        (!seen.insert(server.to_ascii_lowercase())).then(|| format!("[{index}].url"))
+    });
+    repeated.collect()
 }

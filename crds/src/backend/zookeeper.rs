@@ -3,14 +3,14 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::address::{self, MAX_ADDRESS, Port};
-use crate::rule::{At, Rule, Ruled};
+use crate::address::{self, MAX_ADDRESS};
+use crate::rule::Rule;
+use crate::rule::condition::{At, Test::Matches};
 use crate::{SecretRef, Tls};
 
 /// `ZooKeeper` 3.5 or newer.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
-#[schemars(extend("x-kubernetes-validations" = Zookeeper::cel_rules()))]
 pub struct Zookeeper {
     /// Servers of one ensemble, host:port each (usually port 2181). 1 to 9, all different, up to 512 characters each.
     #[schemars(
@@ -37,22 +37,13 @@ fn default_chroot() -> String {
     "/pawl".to_owned()
 }
 
-impl Ruled for Zookeeper {
-    fn rules() -> Vec<Rule<Self>> {
-        let mut rules = address::rules(
-            At::Each("servers"),
-            &address::host_and_port(Port::Required),
-            "must be host:port each",
-            |zookeeper: &Self| zookeeper.servers.iter().map(String::as_str).collect(),
-        );
-        rules.push(
-            Rule::never_matching(
-                At::One("chroot"),
-                "(/[.][.]?(/|$)|^/zookeeper(/|$))",
-                "must not have a segment . or .. and not lie below /zookeeper, which ZooKeeper keeps for itself",
-                |zookeeper: &Self| vec![zookeeper.chroot.as_str()],
-            ),
-);
-        rules
-    }
+pub(crate) fn rules() -> Vec<Rule> {
+    let shape = "must be host:port each";
+    let mut rules = address::rules(At::Each("servers"), address::host_and_port(), shape);
+    rules.push(Rule::texts(
+        At::One("chroot"),
+        !Matches("(/[.][.]?(/|$)|^/zookeeper(/|$))".into()),
+        "must not have a segment . or .. and not lie below /zookeeper, which ZooKeeper keeps for itself",
+    ));
+    rules
 }

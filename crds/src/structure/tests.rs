@@ -1,5 +1,4 @@
 use kube::CustomResourceExt;
-use serde_json::json;
 
 use super::*;
 use crate::LockPolicy;
@@ -43,35 +42,39 @@ fn golden_the_schema_file_matches_the_types() {
         std::fs::write(path, &made).unwrap();
     } else {
         assert!(
-            SCHEMA == made,
+            include_str!("schema.json") == made,
             "run this test with PAWL_BLESS=1, then all tests again"
         );
     }
 }
 
+/// A keyword that the check does not know would be skipped.
 #[test]
-fn the_schema_compiles() {
-    let node = Node::root().unwrap();
-    let Node::Object { fields, required } = node else {
-        panic!("the root is not an object");
-    };
-    assert_eq!(required, ["spec"]);
-    assert_eq!(
-        fields.keys().collect::<Vec<_>>(),
-        ["apiVersion", "kind", "metadata", "spec"]
-    );
-}
-
-#[test]
-fn an_unsupported_keyword_is_an_error() {
-    for schema in [
-        json!({"type": "string", "format2": "x"}),
-        json!({"type": "object", "properties": {"a": {"type": "object", "additionalProperties": {"type": "string"}}}}),
-        json!({"type": "string", "nullable": true}),
-        json!({"type": "string", "pattern": "("}),
-        json!({"type": "float"}),
-        json!(true),
-    ] {
-        assert!(Node::compile(&schema).is_err(), "{schema}");
+fn the_schema_has_only_keywords_that_are_checked() {
+    fn visit(schema: &Value) {
+        let known = match schema["type"].as_str() {
+            Some("object") => "properties required",
+            Some("array") => "items minItems maxItems x-kubernetes-list-type",
+            Some("string") => "enum minLength maxLength pattern",
+            Some("integer") => "format minimum maximum",
+            None => "x-kubernetes-int-or-string nullable maxLength pattern minimum maximum",
+            Some(other) => panic!("the type {other} is not checked"),
+        };
+        for keyword in schema.as_object().unwrap().keys() {
+            let is_known = keyword == "type" || known.split(' ').any(|known| known == keyword);
+            assert!(is_known, "{keyword} is not checked: {schema}");
+        }
+        assert_ne!(schema["nullable"], true);
+        assert_ne!(schema["x-kubernetes-list-type"], "map");
+        assert_eq!(schema["minimum"].is_null(), schema["maximum"].is_null());
+        if let Some(pattern) = schema["pattern"].as_str() {
+            regex_lite::Regex::new(pattern).unwrap();
+        }
+        let fields = schema["properties"]
+            .as_object()
+            .into_iter()
+            .flat_map(Map::values);
+        fields.chain(schema.get("items")).for_each(visit);
     }
+    visit(&SCHEMA);
 }

@@ -79,7 +79,7 @@ fn tables() -> String {
         assert_eq!(chosen.kind().as_str(), profile.name, "{example}");
         let orders = orders(&policy);
         assert_eq!(orders.contains("Fifo"), profile.is_queued, "{example}");
-        let ttl = policy.spec.backend.min_ttl();
+        let ttl = pawl_crds::ApiDuration::from_millis(profile.min_ttl.as_millis().into());
         let name = format!("[{name}](#{section})");
         let Profile {
             class,
