@@ -1,8 +1,8 @@
-//! A minimal client of the sidecar's API: HTTP/1.1 on one connection.
+//! The lean client of the sidecar's API: HTTP/1.1 on one connection.
 
 use std::io::Write as _;
 
-use pawl_e2e::http::Lease;
+use pawl_e2e::{http::Lease, sidecar::Sidecar};
 
 use crate::{
     Error,
@@ -11,45 +11,32 @@ use crate::{
 
 /// A connection to a sidecar's API.
 #[derive(Debug)]
-pub struct Caller {
+pub(crate) struct Caller {
     wire: Wire,
     request: Vec<u8>,
 }
 
 impl Caller {
     /// Connects.
-    ///
-    /// # Errors
-    /// Those of the socket.
-    pub async fn open(address: &Address) -> Result<Self, Error> {
+    pub(crate) async fn open(address: &Address) -> Result<Self, Error> {
         Ok(Self {
             wire: Wire::open(address).await?,
             request: Vec::new(),
         })
     }
 
-    /// Acquires and releases the lock at `path`.
-    ///
-    /// # Errors
-    /// Those of the connection, and any response other than a grant and 204.
-    pub async fn cycle(&mut self, path: &str) -> Result<(), Error> {
-        let lease = self.acquire(path, "").await?;
-        self.release(&lease.id).await
+    /// Connects to the TCP address of a sidecar.
+    pub(crate) async fn of(sidecar: &Sidecar) -> Result<Self, Error> {
+        Self::open(&Address::Tcp(sidecar.api)).await
     }
 
     /// Acquires the lock at `path`. `body` is JSON or empty.
-    ///
-    /// # Errors
-    /// Those of the connection, and any response other than a grant.
-    pub async fn acquire(&mut self, path: &str, body: &str) -> Result<Lease, Error> {
+    pub(crate) async fn acquire(&mut self, path: &str, body: &str) -> Result<Lease, Error> {
         self.post(path, body, Lease::read).await
     }
 
     /// Sends a request, and returns what `read` finds in the body of the response. `body` is JSON or empty.
-    ///
-    /// # Errors
-    /// Those of the connection, and any response other than 200 with the expected body.
-    pub async fn post<T>(
+    pub(crate) async fn post<T>(
         &mut self,
         path: &str,
         body: &str,
@@ -66,7 +53,7 @@ impl Caller {
         }
         write!(self.request, "\r\n{body}")?;
         let answer = self.wire.ask(&self.request, |answer| {
-            let Some((body, _)) = response(answer, 200)? else {
+            let Some(body) = response(answer, 200)? else {
                 return Ok(None);
             };
             let unexpected = || format!("{path} answered {}", String::from_utf8_lossy(body));
@@ -75,34 +62,8 @@ impl Caller {
         answer.await
     }
 
-    /// Releases a lease and acquires the lock at `path`. Both requests are sent before the first response arrives.
-    ///
-    /// # Errors
-    /// As [`Self::release`] and [`Self::acquire`].
-    pub async fn next(&mut self, lease: &str, path: &str) -> Result<Lease, Error> {
-        self.request.clear();
-        write!(
-            self.request,
-            "DELETE /v1/leases/{lease} HTTP/1.1\r\nhost: localhost\r\n\r\n\
-             POST {path} HTTP/1.1\r\nhost: localhost\r\n\r\n"
-        )?;
-        let answer = self.wire.ask(&self.request, |answer| {
-            let Some((_, rest)) = response(answer, 204)? else {
-                return Ok(None);
-            };
-            let Some((body, _)) = response(rest, 200)? else {
-                return Ok(None);
-            };
-            Ok(Some(Lease::read(body).ok_or("no lease was granted")?))
-        });
-        answer.await
-    }
-
     /// Releases a lease.
-    ///
-    /// # Errors
-    /// Those of the connection, and any response other than 204.
-    pub async fn release(&mut self, lease: &str) -> Result<(), Error> {
+    pub(crate) async fn release(&mut self, lease: &str) -> Result<(), Error> {
         self.request.clear();
         write!(
             self.request,
@@ -114,11 +75,8 @@ impl Caller {
     }
 }
 
-/// The body of a response, and what follows it.
-type Parts<'a> = (&'a [u8], &'a [u8]);
-
-/// Reads a response; `None` while it is incomplete.
-fn response(answer: &[u8], expected: u16) -> Result<Option<Parts<'_>>, Error> {
+/// The body of a response; `None` while it is incomplete.
+fn response(answer: &[u8], expected: u16) -> Result<Option<&[u8]>, Error> {
     let mut headers = [httparse::EMPTY_HEADER; 32];
     let mut head = httparse::Response::new(&mut headers);
     let httparse::Status::Complete(start) = head.parse(answer)? else {
@@ -135,9 +93,7 @@ fn response(answer: &[u8], expected: u16) -> Result<Option<Parts<'_>>, Error> {
         Some(length) => str::from_utf8(length.value)?.parse()?,
         None => 0,
     };
-    Ok(answer
-        .get(start..)
-        .and_then(|body| body.split_at_checked(length)))
+    Ok(answer.get(start..start + length))
 }
 
 #[cfg(test)]
@@ -150,8 +106,7 @@ mod tests {
         for end in 0..answer.len() {
             assert_eq!(response(&answer[..end], 200).unwrap(), None, "{end}");
         }
-        let (body, rest) = response(answer, 200).unwrap().unwrap();
-        assert_eq!((body, rest), (&b"ab"[..], &b""[..]));
+        assert_eq!(response(answer, 200).unwrap(), Some(&b"ab"[..]));
         let empty = b"HTTP/1.1 204 No Content\r\n\r\n";
         assert!(response(empty, 204).unwrap().is_some());
         assert!(response(answer, 204).is_err());

@@ -2,14 +2,16 @@
 
 use std::{
     net::{Ipv4Addr, SocketAddr},
+    process::Stdio,
     time::Duration,
 };
 
 use pawl_kit::clock::Clock;
 use pawl_lock::Instant;
 use tokio::{
-    io::{AsyncReadExt, AsyncWriteExt},
+    io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader},
     net::{TcpListener, TcpStream, tcp::OwnedReadHalf, tcp::OwnedWriteHalf},
+    process::{Child, Command},
     sync::mpsc,
     task::JoinSet,
 };
@@ -19,12 +21,24 @@ use crate::{Error, timer::Timer};
 /// The number of pieces that may be on their way in one direction.
 const PIECES: usize = 4096;
 
-/// Relays connections to `server` until the process ends. `round_trip` is the latency of both directions together.
-/// Prints the address that it listens on.
-///
-/// # Errors
-/// Those of the listening socket.
-pub async fn serve(server: SocketAddr, round_trip: Duration) -> Result<(), Error> {
+/// The latency of both directions together.
+const ROUND_TRIP: Duration = Duration::from_millis(1);
+
+/// Starts the relay in a process of its own, and returns its address.
+pub(crate) async fn start(server: SocketAddr) -> Result<(SocketAddr, Child), Error> {
+    let mut process = Command::new(std::env::current_exe()?)
+        .args(["delay", &server.to_string()])
+        .stdout(Stdio::piped())
+        .kill_on_drop(true)
+        .spawn()?;
+    let output = process.stdout.take().ok_or("the relay has no output")?;
+    let mut line = String::new();
+    BufReader::new(output).read_line(&mut line).await?;
+    Ok((line.trim().parse()?, process))
+}
+
+/// Relays connections to `server` until the process ends. Prints the address that it listens on.
+pub async fn serve(server: SocketAddr) -> Result<(), Error> {
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await?;
     println!("{}", listener.local_addr()?);
     let mut connections = JoinSet::new();
@@ -32,7 +46,7 @@ pub async fn serve(server: SocketAddr, round_trip: Duration) -> Result<(), Error
         let (caller, _) = listener.accept().await?;
         connections.spawn(async move {
             // An error means that one side closed the connection.
-            let _ = relay(caller, server, round_trip / 2).await;
+            let _ = relay(caller, server, ROUND_TRIP / 2).await;
         });
         while connections.try_join_next().is_some() {}
     }

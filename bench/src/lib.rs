@@ -1,36 +1,24 @@
 //! Benchmarks of Pawl against other lock clients, in one run on one machine.
 //!
 //! Absolute times mean little on a shared machine. So each time is a ratio to a reference that is measured alternately
-//! with it, and costs that can be counted (commands at the server, resident bytes) are counted. [`report::Measure`] has
-//! the value and the bound of each measurement. Each run checks that no lock has two holders and that fencing tokens
-//! climb.
+//! with it, and costs that can be counted (commands at the server, instructions, resident bytes) are counted.
 //!
-//! Each benchmark is one file in [`cases`].
+//! [`table`] has the rows with their bounds, and each of the [`cases`] measures some of them. [`quick`] has the counts that CI checks.
 
-pub mod caller;
+pub mod bench;
+mod by_hand;
+mod caller;
+pub mod callgrind;
 pub mod cases;
-pub mod clients;
-pub mod cpu;
-pub mod cycles;
-pub mod dapr;
+mod cycles;
 pub mod delay;
-pub mod direct;
-pub mod echo;
-pub mod load;
-pub mod naive;
-pub mod peers;
-pub mod pin;
+mod load;
+mod peers;
 pub mod quick;
-pub mod relay;
-pub mod report;
-pub mod role;
-pub mod rounds;
-pub mod rows;
-pub mod scale;
-pub mod scrape;
-pub mod side;
-pub mod timer;
-pub mod wire;
+pub mod results;
+pub mod table;
+mod timer;
+mod wire;
 
-/// The error of a benchmark. It is printed, and ends the run.
+/// The error of a benchmark. It is printed, and ends its case.
 pub type Error = Box<dyn std::error::Error + Send + Sync>;

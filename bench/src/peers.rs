@@ -1,189 +1,115 @@
-//! Programs that use other lock clients, and run cycles on request.
+//! The programs in `bench/peers`, which use other clients and run cycles on request.
 
 use std::{
-    num::ParseIntError,
     path::{Path, PathBuf},
     process::{Command, Stdio},
-    str::FromStr,
     time::Duration,
 };
 
 use tokio::{
     io::{AsyncBufReadExt, AsyncWriteExt, BufReader, Lines},
     process::{Child, ChildStdin, ChildStdout},
-    sync::Mutex,
 };
 
 use crate::{
     Error,
-    load::{Keys, Outcome, Run},
+    bench::Bench,
+    load::{CONNECTIONS, Keys},
 };
 
-/// A running program that uses another implementation, and runs cycles on request.
-#[derive(Debug)]
-pub struct Peer {
-    /// The name of the implementation.
-    pub name: &'static str,
-    process: Child,
-    pipes: Mutex<(ChildStdin, Lines<BufReader<ChildStdout>>)>,
+/// A running program. Dropping it ends the program.
+pub(crate) struct Peer {
+    _process: Child,
+    input: ChildStdin,
+    output: Lines<BufReader<ChildStdout>>,
 }
 
 impl Peer {
-    /// [redlock](https://www.npmjs.com/package/redlock) on Node.
-    ///
-    /// # Errors
-    /// If Node is missing or its packages cannot be installed.
-    pub fn redlock_npm(nodes: &[String], scratch: &Path) -> Result<Self, Error> {
-        let folder = scratch.join("node");
-        std::fs::create_dir_all(&folder)?;
-        for file in ["package.json", "package-lock.json", "main.mjs"] {
-            std::fs::copy(sources().join("node").join(file), folder.join(file))?;
+    /// A client of the Go program, for the server at `address`.
+    pub(crate) fn go(bench: &Bench, client: &str, address: &str) -> Result<Self, Error> {
+        Self::start(go(bench)?.args([client, address]))
+    }
+
+    /// The Go client file of the recipes, on the sidecar's Unix socket.
+    pub(crate) fn go_client_file(bench: &Bench, socket: &Path) -> Result<Self, Error> {
+        Self::start(go(bench)?.arg("pawl").env("PAWL_SOCKET", socket))
+    }
+
+    /// Apache Curator, for the ZooKeeper at `address`.
+    pub(crate) fn curator(bench: &Bench, address: &str) -> Result<Self, Error> {
+        let packages = bench.folder.join("curator");
+        if !packages.exists() {
+            run(Command::new("mvn")
+                .args(["-q", "-B", "dependency:copy-dependencies"])
+                .arg(format!("-DoutputDirectory={}", packages.display()))
+                .current_dir(sources().join("java")))?;
         }
-        run(Command::new("npm")
-            .args(["ci", "--no-audit", "--no-fund", "--silent"])
-            .current_dir(&folder))?;
-        Self::start(
-            "redlock (npm)",
-            tokio::process::Command::new("node")
-                .arg(folder.join("main.mjs"))
-                .args(nodes),
-        )
+        let mut java = tokio::process::Command::new("java");
+        java.arg("-cp").arg(packages.join("*"));
+        Self::start(java.arg(sources().join("java/Curator.java")).arg(address))
     }
 
-    /// [redsync](https://github.com/go-redsync/redsync) on Go.
-    ///
-    /// # Errors
-    /// If Go is missing or its modules cannot be downloaded.
-    pub fn redsync(nodes: &[String], scratch: &Path) -> Result<Self, Error> {
-        std::fs::create_dir_all(scratch)?;
-        let program = scratch.canonicalize()?.join("redsync");
-        run(Command::new("go")
-            .args(["build", "-o"])
-            .arg(&program)
-            .arg(".")
-            .current_dir(sources().join("go")))?;
-        Self::start(
-            "redsync (Go)",
-            tokio::process::Command::new(program).args(nodes),
-        )
-    }
-
-    /// Starts a program that reads numbers of cycles.
-    ///
-    /// # Errors
-    /// If it does not start.
-    pub(crate) fn start(
-        name: &'static str,
-        command: &mut tokio::process::Command,
-    ) -> Result<Self, Error> {
-        let mut process = command
-            .stdin(Stdio::piped())
-            .stdout(Stdio::piped())
-            .kill_on_drop(true)
-            .spawn()
-            .map_err(|error| format!("{name}: {error}"))?;
+    fn start(command: &mut tokio::process::Command) -> Result<Self, Error> {
+        let command = command.stdin(Stdio::piped()).stdout(Stdio::piped());
+        let started = command.kill_on_drop(true).spawn();
+        let mut process = started.map_err(|error| format!("{:?}: {error}", command.as_std()))?;
         let input = process.stdin.take().ok_or("the peer has no input")?;
         let output = process.stdout.take().ok_or("the peer has no output")?;
         Ok(Self {
-            name,
-            process,
-            pipes: Mutex::new((input, BufReader::new(output).lines())),
+            _process: process,
+            input,
+            output: BufReader::new(output).lines(),
         })
     }
 
-    /// Its process id.
-    pub fn pid(&self) -> i32 {
-        // A child that has ended has no id. Its next command fails.
-        self.process.id().map_or(0, u32::cast_signed)
+    /// Locks the keys with many connections for one round, and returns its cycles per second.
+    pub(crate) async fn load(&mut self, keys: &Keys, round: Duration) -> Result<f64, Error> {
+        let command = format!(
+            "load {} {CONNECTIONS} {}",
+            keys.file.display(),
+            round.as_millis()
+        );
+        let cycles: f64 = self.ask(&command).await?.trim().parse()?;
+        Ok(cycles / round.as_secs_f64())
     }
 
-    /// Acquires and releases `cycles` locks, each with a new key.
-    ///
-    /// # Errors
-    /// If the program has ended. Its own error is on standard error.
-    pub async fn run(&self, cycles: u32) -> Result<u32, Error> {
-        self.run_with(cycles, None).await
-    }
-
-    /// The same, with one key for all cycles if it is given.
-    ///
-    /// # Errors
-    /// As [`Peer::run`].
-    pub async fn run_with(&self, cycles: u32, key: Option<&str>) -> Result<u32, Error> {
-        let key = key.map_or_else(String::new, |key| format!(" {key}"));
-        self.ask(&format!("{cycles}{key}")).await?;
-        Ok(cycles)
-    }
-
-    /// Locks keys of one set with many connections for a while. The latencies are measured only at a given rate.
-    ///
-    /// # Errors
-    /// As [`Peer::run`].
-    pub async fn load(&self, keys: &Keys, connections: usize, run: Run) -> Result<Outcome, Error> {
-        let (file, period, hold) = (keys.file.display(), run.period, run.hold);
-        let (period, hold) = (period.as_millis(), hold.as_micros());
-        let rate = run.rate.unwrap_or_default();
-        let command = format!("load {file} {connections} {period} {hold} {rate}");
-        let answer = self.ask(&command).await?;
-        let (cycles, latencies) = answer.split_once(';').unwrap_or((&answer, ""));
-        let mut latencies: Vec<Duration> = numbers(latencies)?
-            .into_iter()
-            .map(Duration::from_nanos)
-            .collect();
-        latencies.sort_unstable();
-        Ok(Outcome {
-            cycles: numbers(cycles)?,
-            latencies,
-            ..Outcome::default()
-        })
-    }
-
-    /// Acquires a lock and keeps it until [`Peer::free`].
-    ///
-    /// # Errors
-    /// As [`Peer::run`].
-    pub async fn hold(&self, key: &str) -> Result<(), Error> {
-        self.ask(&format!("hold {key}")).await.map(drop)
-    }
-
-    /// Releases the lock.
-    ///
-    /// # Errors
-    /// As [`Peer::run`].
-    pub async fn free(&self) -> Result<(), Error> {
-        self.ask("free").await.map(drop)
-    }
-
-    /// Sends a command, and returns what follows `done`.
-    async fn ask(&self, command: &str) -> Result<String, Error> {
-        let mut pipes = self.pipes.lock().await;
-        let (input, output) = &mut *pipes;
-        input.write_all(format!("{command}\n").as_bytes()).await?;
-        let line = output.next_line().await?;
+    /// Sends a command, and returns what follows `done`. The program's own errors are on standard error.
+    pub(crate) async fn ask(&mut self, command: &str) -> Result<String, Error> {
+        self.input
+            .write_all(format!("{command}\n").as_bytes())
+            .await?;
+        let line = self.output.next_line().await?;
         match line.as_deref().and_then(|line| line.strip_prefix("done")) {
             Some(rest) => Ok(rest.to_owned()),
-            None => Err(format!("{} answered {line:?}, expected `done`", self.name).into()),
+            None => {
+                Err(format!("a peer answered `{command}` with {line:?}, expected `done`").into())
+            }
         }
     }
 }
 
-fn numbers<N: FromStr<Err = ParseIntError>>(text: &str) -> Result<Vec<N>, Error> {
-    text.split_whitespace()
-        .map(|number| Ok(number.parse()?))
-        .collect()
+/// Builds the Go program, and returns the command that starts it.
+fn go(bench: &Bench) -> Result<tokio::process::Command, Error> {
+    let program = bench.folder.join("go-peer");
+    run(Command::new("go")
+        .args(["build", "-o"])
+        .arg(&program)
+        .current_dir(sources().join("go")))?;
+    Ok(tokio::process::Command::new(program))
 }
 
-pub(crate) fn sources() -> PathBuf {
+fn sources() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("peers")
 }
 
+/// Runs a command to its end. The error has its output.
 pub(crate) fn run(command: &mut Command) -> Result<(), Error> {
     let output = command
         .output()
         .map_err(|error| format!("{command:?}: {error}"))?;
     if output.status.success() {
-        Ok(())
-    } else {
-        Err(format!("{command:?}: {}", String::from_utf8_lossy(&output.stderr)).into())
+        return Ok(());
     }
+    let said = [output.stdout, output.stderr].concat();
+    Err(format!("{command:?}: {}", String::from_utf8_lossy(&said)).into())
 }

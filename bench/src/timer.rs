@@ -11,16 +11,13 @@ use tokio::{net::unix::pipe::Receiver, sync::OnceCell};
 use crate::Error;
 
 /// A timer, see `timerfd_create(2)`. Like a pipe, its descriptor can be read when there is something in it: the number of
-/// expirations. It is opened by the first wait, so that 10,000 connections without work need no descriptors for it.
+/// expirations. It is opened by the first wait.
 #[derive(Debug, Default)]
-pub struct Timer(OnceCell<Receiver>);
+pub(crate) struct Timer(OnceCell<Receiver>);
 
 impl Timer {
     /// Waits for this time.
-    ///
-    /// # Errors
-    /// Those of the kernel.
-    pub async fn wait(&self, time: Duration) -> Result<(), Error> {
+    pub(crate) async fn wait(&self, time: Duration) -> Result<(), Error> {
         if time.is_zero() {
             return Ok(());
         }

@@ -1,4 +1,4 @@
-//! A connection that sends a request and waits for the response, for the minimal clients.
+//! A connection that sends a request and waits for the response.
 
 use std::{net::SocketAddr, path::PathBuf};
 
@@ -11,32 +11,16 @@ use crate::Error;
 
 /// The address of a server.
 #[derive(Clone, Debug)]
-pub enum Address {
+pub(crate) enum Address {
     /// A TCP address.
     Tcp(SocketAddr),
     /// The path of a Unix socket.
     Unix(PathBuf),
 }
 
-impl From<SocketAddr> for Address {
-    fn from(address: SocketAddr) -> Self {
-        Self::Tcp(address)
-    }
-}
-
-impl Address {
-    /// The kind of address, for the report.
-    pub const fn kind(&self) -> &'static str {
-        match self {
-            Self::Tcp(_) => "TCP",
-            Self::Unix(_) => "Unix socket",
-        }
-    }
-}
-
 /// A connection.
 #[derive(Debug)]
-pub struct Wire {
+pub(crate) struct Wire {
     stream: Stream,
     answer: Vec<u8>,
 }
@@ -49,10 +33,7 @@ enum Stream {
 
 impl Wire {
     /// Connects.
-    ///
-    /// # Errors
-    /// Those of the socket.
-    pub async fn open(address: &Address) -> Result<Self, Error> {
+    pub(crate) async fn open(address: &Address) -> Result<Self, Error> {
         let stream = match address {
             Address::Tcp(address) => {
                 let stream = TcpStream::connect(address).await?;
@@ -68,10 +49,7 @@ impl Wire {
     }
 
     /// Sends `request`, and reads until `parse` returns a value. `parse` gets everything received so far.
-    ///
-    /// # Errors
-    /// Those of the socket and of `parse`, and a connection that is closed before the response is complete.
-    pub async fn ask<T>(
+    pub(crate) async fn ask<T>(
         &mut self,
         request: &[u8],
         parse: impl Fn(&[u8]) -> Result<Option<T>, Error>,

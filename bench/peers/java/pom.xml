@@ -3,13 +3,8 @@
   <groupId>dev.pawl</groupId>
   <artifactId>bench-peer</artifactId>
   <version>0</version>
-  <description>Redisson and Curator, for comparison</description>
+  <description>Curator, for comparison</description>
   <dependencies>
-    <dependency>
-      <groupId>org.redisson</groupId>
-      <artifactId>redisson</artifactId>
-      <version>4.8.0</version>
-    </dependency>
     <dependency>
       <groupId>org.apache.curator</groupId>
       <artifactId>curator-recipes</artifactId>

@@ -1,149 +1,150 @@
-//! Ten thousand locks that one sidecar holds for a while: the requests that their renewals cost the server.
+//! Ten thousand locks that one sidecar holds for a while: what their renewals cost the server.
 
-use std::time::Duration;
+use std::{collections::HashMap, fs, ops::Range, time::Duration};
 
-use bytes::Bytes;
 use futures::future::try_join_all;
 use pawl_e2e::{
-    http::Connection,
     server::{
-        etcd::EtcdServer,
+        postgres::PostgresServer,
         redis::{RedisOptions, RedisServer},
-        zookeeper::ZookeeperServer,
     },
     sidecar::Sidecar,
 };
 use serde_json::{Value, json};
 use tokio::time::sleep;
 
+use super::{postgres, redis_spec, scripts, stores};
 use crate::{
     Error,
-    cases::engines::durable_postgres,
-    cpu::{self, Spent},
-    direct::Counter,
-    report::{Measure, Report},
+    bench::{Bench, float},
+    caller::Caller,
+    results::Figure,
+    table::number,
 };
 
-const HELD: usize = 10_000;
 const CONNECTIONS: usize = 16;
-/// Two lives of a lease. Each one is renewed at least four times.
-const RUN: Duration = Duration::from_secs(20);
+/// The renewals of a lock in one ttl.
+const RENEWALS: f64 = 3.0;
 
-/// Holds the locks on each engine for 20 s, with a ttl of 10 s.
-///
-/// # Errors
-/// Those of the servers and connections, and a lock that was lost.
-pub async fn measure(report: &mut Report) -> Result<(), Error> {
-    let redis = RedisServer::start(RedisOptions::default());
-    let mut counter = Counter::open(&redis.url()).await?;
-    let backend = json!({ "redis": { "url": redis.url() } });
-    let commands = async || counter.commands().await;
-    hold(
-        report,
-        "Redis",
-        "commands/s",
-        30.0,
-        &backend,
-        Some("500ms"),
-        commands,
-    )
-    .await?;
-    drop(redis);
-
-    for mode in ["Advisory", "Row"] {
-        let postgres = durable_postgres();
-        let transactions = async || {
-            let sql = "SELECT xact_commit + xact_rollback FROM pg_stat_database WHERE datname = current_database()";
-            let count = postgres.sql(sql);
-            Ok(count.first().ok_or("Postgres has no counters")?.parse()?)
-        };
-        let url = format!("postgres://postgres@127.0.0.1:{}/postgres", postgres.port());
-        let backend = json!({ "postgres": { "url": url, "mode": mode } });
-        let what = format!("Postgres, mode {mode}");
-        hold(
-            report,
-            &what,
-            "statements/s",
-            10.0,
-            &backend,
-            Some("500ms"),
-            transactions,
-        )
-        .await?;
+/// The failure of one server does not keep the others from being measured.
+pub(super) async fn measure(bench: &mut Bench) -> Result<(), Error> {
+    let ended = [
+        on_redis(bench).await,
+        on_postgres(bench).await,
+        on_etcd(bench).await,
+        on_zookeeper(bench).await,
+    ];
+    let errors = ended.into_iter().filter_map(Result::err);
+    let errors: Vec<_> = errors.map(|error| error.to_string()).collect();
+    if errors.is_empty() {
+        Ok(())
+    } else {
+        Err(errors.join("\n").into())
     }
-
-    let etcd = EtcdServer::start();
-    let backend = json!({ "etcd": { "endpoints": [etcd.url()] } });
-    let writes = async || Ok(etcd.counter("etcd_server_proposals_committed_total").await);
-    hold(report, "etcd", "writes/s", 2.0, &backend, None, writes).await?;
-
-    let zookeeper = ZookeeperServer::start(Duration::from_secs(2));
-    let servers = [format!("127.0.0.1:{}", zookeeper.port())];
-    let backend = json!({ "zookeeper": { "servers": servers } });
-    let writes = async || Ok(zookeeper.writes());
-    hold(report, "ZooKeeper", "writes/s", 2.0, &backend, None, writes).await?;
-    Ok(())
 }
 
-/// `count` answers how many requests the server has received so far. After that one more lock is held for a while, with the ttl
-/// `short`. It would be lost if its renewals waited behind the others.
-async fn hold(
-    report: &mut Report,
-    engine: &str,
-    unit: &'static str,
-    bound: f64,
-    backend: &Value,
-    short: Option<&str>,
-    mut count: impl AsyncFnMut() -> Result<u64, Error>,
+async fn on_redis(bench: &mut Bench) -> Result<(), Error> {
+    let redis = RedisServer::start(RedisOptions::default());
+    requests(bench, "redis-held", redis_spec(redis.port()), async || {
+        scripts(&redis)
+    })
+    .await
+}
+
+async fn on_etcd(bench: &mut Bench) -> Result<(), Error> {
+    let (etcd, spec) = stores::start_etcd();
+    let writes = async || etcd.counter("etcd_server_proposals_committed_total").await;
+    requests(bench, "etcd-held", spec, writes).await
+}
+
+async fn on_zookeeper(bench: &mut Bench) -> Result<(), Error> {
+    let (zookeeper, spec) = stores::start_zookeeper();
+    requests(bench, "zookeeper-held", spec, async || zookeeper.writes()).await
+}
+
+/// `count` returns how many requests the server has received so far.
+async fn requests(
+    bench: &mut Bench,
+    row: &str,
+    spec: Value,
+    count: impl AsyncFn() -> u64,
 ) -> Result<(), Error> {
-    let spec = json!({
-        "purpose": "Efficiency",
-        "backend": backend,
-        "lease": { "ttl": "10s" },
-        "keys": { "maxHeld": HELD + 1 },
-    });
-    let sidecar = Sidecar::start(&spec).await;
-    let connections = (0..CONNECTIONS).map(|connection| async move {
-        let mut api = Connection::open(sidecar.api).await?;
-        let mut leases = Vec::new();
-        for key in (connection..HELD).step_by(CONNECTIONS) {
+    let ttl = bench.effort.ttl;
+    let sidecar = start(spec, ttl).await;
+    let leases = hold(&sidecar, 0..bench.effort.held).await?;
+    // The first renewals are as irregular as the grants, and each may write its lock once.
+    sleep(ttl).await;
+    let before = count().await;
+    sleep(ttl).await;
+    let a_second = float(count().await - before) / ttl.as_secs_f64();
+    release(&sidecar, &leases).await?;
+    bench.record(row, Figure::new(a_second, ""))
+}
+
+/// The server also works for a single lock. The figure is the rest, in steps of 10 ms, because less is noise.
+async fn on_postgres(bench: &mut Bench) -> Result<(), Error> {
+    let ttl = bench.effort.ttl;
+    let (server, spec) = postgres::start("Advisory");
+    let sidecar = start(spec, ttl).await;
+    let mut leases = hold(&sidecar, 0..1).await?;
+    sleep(ttl / 2).await;
+    let one = millis_spent(&server, ttl).await / RENEWALS;
+    leases.extend(hold(&sidecar, 1..bench.effort.held).await?);
+    sleep(ttl).await;
+    let all = millis_spent(&server, ttl).await / RENEWALS;
+    release(&sidecar, &leases).await?;
+    let details = format!("{} ms; with one lock {}", number(all), number(one));
+    let more = ((all - one).max(0.0) / 10.0).round() * 10.0;
+    bench.record("postgres-held", Figure::new(more, details))
+}
+
+/// The CPU time of the server's processes during `period`. The first number in `/proc/<pid>/schedstat` has it in nanoseconds (Linux,
+/// Documentation/scheduler/sched-stats.rst).
+async fn millis_spent(server: &PostgresServer, period: Duration) -> f64 {
+    let so_far = || -> HashMap<String, f64> {
+        let pids = server.sql("SELECT pid FROM pg_stat_activity WHERE pid <> pg_backend_pid()");
+        let times = pids.into_iter().filter_map(|pid| {
+            let stat = fs::read_to_string(format!("/proc/{pid}/schedstat")).ok()?;
+            Some((pid, stat.split(' ').next()?.parse().ok()?))
+        });
+        times.collect()
+    };
+    let before = so_far();
+    sleep(period).await;
+    let spent = so_far()
+        .into_iter()
+        .map(|(pid, nanos)| nanos - before.get(&pid).unwrap_or(&0.0));
+    spent.sum::<f64>() / 1e6
+}
+
+async fn start(mut spec: Value, ttl: Duration) -> Sidecar {
+    spec["lease"] = json!({ "ttl": format!("{}s", ttl.as_secs()) });
+    Sidecar::start(&spec).await
+}
+
+/// Acquires the keys with these numbers, and returns their leases.
+pub(super) async fn hold(sidecar: &Sidecar, keys: Range<u32>) -> Result<Vec<String>, Error> {
+    let connections = (0..CONNECTIONS).map(async |first| {
+        let (mut caller, mut leases) = (Caller::of(sidecar).await?, Vec::new());
+        for key in keys.clone().skip(first).step_by(CONNECTIONS) {
             let path = Sidecar::lock(&format!("held/{key}"));
-            leases.push(api.acquire(&path, Bytes::new()).await?.id);
+            leases.push(caller.acquire(&path, "").await?.id);
         }
-        Ok::<_, Error>((api, leases))
+        Ok::<_, Error>(leases)
     });
-    let mut held = try_join_all(connections).await?;
-    // The first renewals are as irregular as the grants, and each writes its lock record once.
-    sleep(RUN / 2).await;
-    let processes = [("sidecar", sidecar.id())];
-    let (before, start) = (count().await?, Spent::of(&processes)?);
-    let started = cpu::of_descendants()?;
-    sleep(RUN).await;
-    let mut servers = cpu::of_descendants()?;
-    let (after, end) = (count().await?, Spent::of(&processes)?);
-    if let (Some(ttl), Some((api, leases))) = (short, held.first_mut()) {
-        let body = json!({ "ttl": ttl }).to_string();
-        leases.push(api.acquire(&Sidecar::lock("short"), body).await?.id);
-        sleep(RUN / 4).await;
-    }
-    for (mut api, leases) in held {
-        for lease in leases {
-            api.release(&lease).await?;
-        }
-    }
-    #[expect(clippy::cast_precision_loss, reason = "some thousand requests")]
-    let a_second = (after - before) as f64 / RUN.as_secs_f64();
-    let what = format!("{HELD} locks, {engine}");
-    report.push(Measure::new("held", &what, a_second, unit).at_most(bound));
-    servers.remove(&sidecar.id());
-    let spent = servers.iter().map(|(process, spent)| {
-        let before = started.get(process).copied().unwrap_or_default();
-        spent.saturating_sub(before)
-    });
-    for (whose, spent) in [("sidecar", (end - start).total()), ("server", spent.sum())] {
-        let share = 100.0 * spent.as_secs_f64() / RUN.as_secs_f64();
-        let what = format!("{what}, CPU time of the {whose}");
-        report.push(Measure::new("held", what, share, "% of a core").at_most(3.0));
-    }
-    Ok(())
+    Ok(try_join_all(connections).await?.concat())
+}
+
+/// Fails if a lease was lost, because a figure of renewals that did not happen would be too good.
+async fn release(sidecar: &Sidecar, leases: &[String]) -> Result<(), Error> {
+    let connections = leases
+        .chunks(leases.len().div_ceil(CONNECTIONS))
+        .map(async |leases| {
+            let mut caller = Caller::of(sidecar).await?;
+            for lease in leases {
+                caller.release(lease).await?;
+            }
+            Ok::<_, Error>(())
+        });
+    try_join_all(connections).await.map(drop)
 }

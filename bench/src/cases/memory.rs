@@ -1,75 +1,51 @@
-//! The cost of the sidecar itself: a cycle on the memory backend against two requests to a minimal HTTP server.
+//! A sidecar on Redis: its memory when it is idle and when it has leases, the time until it is ready, and the size of its program.
 
-use std::net::SocketAddr;
+use std::fs;
 
+use pawl_e2e::{
+    server::redis::{RedisOptions, RedisServer},
+    sidecar::Sidecar,
+};
+use tokio::time::sleep;
+
+use super::{held::hold, redis_spec};
 use crate::{
     Error,
-    pin::Cores,
-    report::{Measure, Report},
-    role::Server,
-    rounds::compare,
+    bench::{Bench, float, median},
+    results::Figure,
+    table::number,
 };
-use bytes::Bytes;
-use futures::future::try_join_all;
-use hyper::Method;
-use pawl_e2e::{http::Connection, sidecar::Sidecar};
-use serde_json::json;
 
-const CYCLES_A_ROUND: u32 = 3_000;
+const MIB: f64 = 1024.0 * 1024.0;
 
-/// Measures with 1 and with 64 connections.
-///
-/// # Errors
-/// Those of the servers and connections.
-pub async fn measure(report: &mut Report) -> Result<(), Error> {
-    let sidecar =
-        Sidecar::start(&json!({ "purpose": "Efficiency", "backend": { "memory": {} } })).await;
-    let echo = Server::start(&["echo-server"]).await?;
-    for cores in Cores::ALL {
-        cores.pin_self()?;
-        cores.pin(sidecar.id())?;
-        cores.pin(echo.pid)?;
-        for connections in [1_u32, 64] {
-            let compared = compare(
-                || run(sidecar.api, connections, Kind::Lock),
-                || run(echo.address, connections, Kind::Echo),
-            )
-            .await?;
-            let what = format!("{connections} connections, {}", cores.name());
-            let measure = Measure::time("memory", what, &compared, "two echoed requests");
-            report.push(measure.at_most(1.4));
+pub(super) async fn measure(bench: &mut Bench) -> Result<(), Error> {
+    let redis = RedisServer::start(RedisOptions::default());
+    let spec = redis_spec(redis.port());
+    let mut ready = Vec::new();
+    for _ in 0..bench.effort.rounds {
+        ready.push(Sidecar::start(&spec).await.ready_after.as_secs_f64() * 1e3);
+    }
+    bench.record("ready", Figure::new(median(&mut ready), ""))?;
+
+    let sidecar = Sidecar::start(&spec).await;
+    let program = fs::metadata(format!("/proc/{}/exe", sidecar.id()))?.len();
+    bench.record("program", Figure::new(float(program) / 1e6, ""))?;
+    let all = bench.effort.held;
+    for (row, keys) in [
+        ("memory-0", 0..0),
+        ("memory-1000", 0..all / 10),
+        ("memory-10000", all / 10..all),
+    ] {
+        if !keys.is_empty() {
+            hold(&sidecar, keys).await?;
         }
+        // By then the sidecar has checked its server, and renewed each lease.
+        sleep(bench.effort.ttl / 2).await;
+        let own = format!(
+            "{} MiB without files",
+            number(float(sidecar.anonymous()) / MIB)
+        );
+        bench.record(row, Figure::new(float(sidecar.resident()) / MIB, own))?;
     }
     Ok(())
-}
-
-#[derive(Clone, Copy)]
-enum Kind {
-    Lock,
-    Echo,
-}
-
-async fn run(address: SocketAddr, connections: u32, kind: Kind) -> Result<u32, Error> {
-    let cycles = CYCLES_A_ROUND / connections;
-    let clients = (0..connections).map(|client| async move {
-        let mut connection = Connection::open(address).await?;
-        let path = Sidecar::lock(&format!("client/{client}"));
-        let lease = format!("/v1/leases/{client:032x}");
-        // The reference transfers about as many bytes as the lock cycle.
-        let body = Bytes::from_static(br#"{"ttl":"10s"}"#);
-        for _ in 0..cycles {
-            match kind {
-                Kind::Lock => connection.cycle(&path, body.clone()).await?,
-                Kind::Echo => {
-                    connection.send(Method::POST, &path, body.clone()).await?;
-                    connection
-                        .send(Method::DELETE, &lease, Bytes::new())
-                        .await?;
-                }
-            }
-        }
-        Ok::<_, Error>(())
-    });
-    try_join_all(clients).await?;
-    Ok(cycles * connections)
 }

@@ -7,15 +7,15 @@ use rustix::process::{Pid, Signal, kill_process};
 use tempfile::NamedTempFile;
 use tokio::{process::Command, time::sleep};
 
-use super::{keys, open};
-use crate::{Error, cases, cycles::Cycles};
+use super::keys;
+use crate::{Error, caller::Caller, cases::redis_spec, cycles::Cycles};
 
 const CYCLES: u32 = 5_000;
 
 /// The calls of a cycle with a fresh key, and with the same key.
 pub(super) async fn count(redis: &RedisServer) -> Result<[f64; 2], Error> {
-    let sidecar = Sidecar::start(&cases::redis::spec(redis.port())).await;
-    let caller = open(&sidecar).await?;
+    let sidecar = Sidecar::start(&redis_spec(redis.port())).await;
+    let mut caller = Caller::of(&sidecar).await?;
     let mut counts = [0.0; 2];
     for (count, key) in counts.iter_mut().zip(keys("calls")) {
         caller.run(100, key).await?;

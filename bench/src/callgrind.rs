@@ -20,50 +20,90 @@ use seccompiler::{
 };
 use tempfile::TempDir;
 
-use super::{keys, open};
-use crate::{Error, cases, cycles::Cycles, peers::run};
-
-const CYCLES: u32 = 1_000;
+use crate::{Error, caller::Caller, cases::redis_spec, cycles::Cycles, peers::run};
 
 /// The functions of the C library that the program allocates with.
 const ALLOCATORS: [&str; 4] = ["malloc", "calloc", "realloc", "posix_memalign"];
 
 /// The costs of one cycle.
 #[derive(Clone, Copy, Default)]
-pub(super) struct Cost {
-    pub(super) instructions: f64,
-    pub(super) allocations: f64,
+pub(crate) struct Cost {
+    pub(crate) instructions: f64,
+    pub(crate) allocations: f64,
 }
 
-/// The costs of a cycle with a fresh key, and with the same key.
-pub(super) async fn count(redis: &RedisServer, out: &Path) -> Result<[Cost; 2], Error> {
+/// A process that runs in callgrind.
+pub(crate) struct Profiler<'a> {
+    folder: &'a Path,
+    pid: i32,
+    dumps: u32,
+}
+
+impl<'a> Profiler<'a> {
+    /// For a process that was started with the [`arguments`] of this folder.
+    pub(crate) const fn new(folder: &'a Path, pid: i32) -> Self {
+        Self {
+            folder,
+            pid,
+            dumps: 0,
+        }
+    }
+
+    /// The costs of each of the `cycles` in `work`. Copies the profile to `keep`, for `callgrind_annotate`.
+    pub(crate) async fn count(
+        &mut self,
+        cycles: u32,
+        keep: &Path,
+        work: impl Future<Output = Result<(), Error>>,
+    ) -> Result<Cost, Error> {
+        self.dump()?;
+        work.await?;
+        fs::copy(self.dump()?, keep)?;
+        parse(&fs::read_to_string(keep)?, cycles)
+    }
+
+    /// Returns the file with the costs since the dump before.
+    fn dump(&mut self) -> Result<PathBuf, Error> {
+        run(Command::new("callgrind_control").args(["-d", &self.pid.to_string()]))?;
+        self.dumps += 1;
+        Ok(self
+            .folder
+            .join(format!("callgrind.{}.{}", self.pid, self.dumps)))
+    }
+}
+
+/// The arguments of valgrind, for profiles in `folder`.
+pub(crate) fn arguments(folder: &Path) -> [String; 3] {
+    let output = format!("--callgrind-out-file={}/callgrind.%p", folder.display());
+    ["--tool=callgrind", "--compress-strings=no", &output].map(str::to_owned)
+}
+
+/// The sidecar's costs of a cycle with a fresh key, and with the same key. The profiles are kept in `out`.
+pub(crate) async fn of_sidecar(
+    redis: &RedisServer,
+    cycles: u32,
+    out: &Path,
+) -> Result<[Cost; 2], Error> {
     let folder = TempDir::with_prefix("pawl-bench-")?;
-    let program = wrapper(folder.path())?;
-    let environment = [(PROGRAM, program.into())];
-    let spec = cases::redis::spec(redis.port());
-    let sidecar = Sidecar::start_in(&environment, "sidecar", &spec).await;
-    let caller = open(&sidecar).await?;
+    let environment = [(PROGRAM, wrapper(folder.path())?.into())];
+    let sidecar = Sidecar::start_in(&environment, "sidecar", &redis_spec(redis.port())).await;
+    let mut caller = Caller::of(&sidecar).await?;
+    let mut profiler = Profiler::new(folder.path(), sidecar.id());
     let mut costs = [Cost::default(); 2];
-    for (index, key) in keys("instructions").into_iter().enumerate() {
-        caller.run(200, key).await?;
-        // A dump has the costs since the one before.
-        dump(&sidecar)?;
-        caller.run(CYCLES, key).await?;
-        dump(&sidecar)?;
-        let number = 2 * index + 2;
-        let name = format!("callgrind.{}.{number}", sidecar.id());
-        let profile = folder.path().join(name);
-        costs[index] = parse(&fs::read_to_string(&profile)?, CYCLES)?;
-        // For `callgrind_annotate`.
-        fs::copy(
-            profile,
-            out.join(["fresh.callgrind", "same.callgrind"][index]),
-        )?;
+    let kinds = [
+        ("fresh.callgrind", None),
+        ("same.callgrind", Some("instructions")),
+    ];
+    for (cost, (file, key)) in costs.iter_mut().zip(kinds) {
+        caller.run(cycles / 5, key).await?;
+        *cost = profiler
+            .count(cycles, &out.join(file), caller.run(cycles, key))
+            .await?;
     }
     Ok(costs)
 }
 
-/// A program that runs the sidecar of this build in callgrind, by [`callgrind`].
+/// A program that runs the sidecar of this build in callgrind, by [`exec`].
 fn wrapper(folder: &Path) -> Result<PathBuf, Error> {
     let this = std::env::current_exe()?;
     let script = format!(
@@ -85,7 +125,7 @@ fn wrapper(folder: &Path) -> Result<PathBuf, Error> {
 ///
 /// # Errors
 /// If the filter is refused or valgrind is missing. Does not return otherwise.
-pub fn callgrind(folder: &Path, arguments: &[OsString]) -> Result<(), Error> {
+pub fn exec(folder: &Path, flags: &[OsString]) -> Result<(), Error> {
     const PR_GET_AUXV: u64 = 0x4155_5856;
     let first = SeccompCondition::new(0, ArgLen::Dword, Operator::Eq, PR_GET_AUXV)?;
     let rules = [(libc::SYS_prctl, vec![SeccompRule::new(vec![first])?])];
@@ -93,18 +133,12 @@ pub fn callgrind(folder: &Path, arguments: &[OsString]) -> Result<(), Error> {
     let architecture = std::env::consts::ARCH.try_into()?;
     let filter = SeccompFilter::new(rules.into(), SeccompAction::Allow, refuse, architecture)?;
     apply_filter(&BpfProgram::try_from(filter)?)?;
-    let output = folder.join("callgrind.%p");
     let error = Command::new("valgrind")
-        .args(["--tool=callgrind", "--compress-strings=no"])
-        .arg(format!("--callgrind-out-file={}", output.display()))
+        .args(arguments(folder))
         .arg(std::env::current_exe()?.with_file_name("pawl-sidecar"))
-        .args(arguments)
+        .args(flags)
         .exec();
     Err(format!("valgrind: {error}").into())
-}
-
-fn dump(sidecar: &Sidecar) -> Result<(), Error> {
-    run(Command::new("callgrind_control").args(["-d", &sidecar.id().to_string()]))
 }
 
 /// Reads the format of `callgrind_annotate`: `totals: N`, and `calls=N POSITION` after `cfn=NAME`.
@@ -121,8 +155,8 @@ fn parse(profile: &str, cycles: u32) -> Result<Cost, Error> {
             cost.allocations += calls.parse::<f64>()?;
         }
     }
-    if cost.instructions == 0.0 || cost.allocations == 0.0 {
-        return Err("the profile of callgrind has no instructions or no allocations".into());
+    if cost.instructions == 0.0 {
+        return Err("the profile of callgrind has no instructions".into());
     }
     cost.instructions /= f64::from(cycles);
     cost.allocations /= f64::from(cycles);

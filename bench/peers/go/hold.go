@@ -11,7 +11,7 @@ func hold(cycle cycle, key string) *holder {
 			close(taken)
 			<-holder.end
 		}
-		for cycle(key, work) != nil {
+		for cycle(0, key, work) != nil {
 		}
 		close(holder.ended)
 	}()

@@ -1,0 +1,63 @@
+//! Advisory locks in Postgres by statements that an application would write itself, on one connection.
+
+use tokio::task::JoinSet;
+use tokio_postgres::{Client, NoTls, Statement};
+
+use crate::Error;
+
+/// A connection with prepared statements.
+#[derive(Debug)]
+pub(crate) struct ByHand {
+    client: Client,
+    acquire: Statement,
+    release: Statement,
+    _driver: JoinSet<()>,
+}
+
+impl ByHand {
+    /// Connects, and creates what the statements need.
+    pub(crate) async fn open(url: &str) -> Result<Self, Error> {
+        let (client, connection) = tokio_postgres::connect(url, NoTls).await?;
+        let mut driver = JoinSet::new();
+        driver.spawn(async move {
+            // The pending statement receives the error.
+            let _ = connection.await;
+        });
+        let create = "CREATE SEQUENCE IF NOT EXISTS by_hand";
+        let acquire = "SELECT CASE WHEN pg_try_advisory_lock(hashtextextended($1, 0)) THEN nextval('by_hand') END";
+        let release = "SELECT pg_advisory_unlock(hashtextextended($1, 0))";
+        client.batch_execute(create).await?;
+        Ok(Self {
+            acquire: client.prepare(acquire).await?,
+            release: client.prepare(release).await?,
+            client,
+            _driver: driver,
+        })
+    }
+
+    /// Acquires and releases the lock `key`.
+    pub(crate) async fn cycle(&self, key: &str) -> Result<(), Error> {
+        let granted = self.client.query_one(&self.acquire, &[&key]).await?;
+        let _token: i64 = granted
+            .try_get(0)
+            .map_err(|_| "the lock is held by another owner")?;
+        self.release(key).await
+    }
+
+    /// Waits for the advisory lock `key`.
+    pub(crate) async fn wait(&self, key: &str) -> Result<(), Error> {
+        let wait = "SELECT pg_advisory_lock(hashtextextended($1, 0))";
+        self.client.query_one(wait, &[&key]).await?;
+        Ok(())
+    }
+
+    /// Releases the lock `key`.
+    pub(crate) async fn release(&self, key: &str) -> Result<(), Error> {
+        let released = self.client.query_one(&self.release, &[&key]).await?;
+        if released.try_get::<_, bool>(0)? {
+            Ok(())
+        } else {
+            Err("the lock was lost".into())
+        }
+    }
+}

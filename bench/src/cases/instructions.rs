@@ -1,0 +1,107 @@
+//! The instructions of Redis and of the sidecar for a fresh key, and of Redis for a renewal.
+
+use std::time::Duration;
+
+use hyper::{Method, body::Bytes};
+use pawl_e2e::{
+    http::Connection,
+    server::{
+        Process, Program, free_port,
+        redis::{RedisOptions, RedisServer},
+    },
+    sidecar::Sidecar,
+};
+use tempfile::TempDir;
+use tokio::{net::TcpStream, time::sleep};
+
+use super::redis_spec;
+use crate::{
+    Error,
+    bench::Bench,
+    caller::Caller,
+    callgrind::{self, Profiler},
+    cycles::Cycles,
+    results::Figure,
+};
+
+pub(super) async fn measure(bench: &mut Bench) -> Result<(), Error> {
+    of_redis(bench).await?;
+    let redis = RedisServer::start(RedisOptions::default());
+    let [fresh, _] = callgrind::of_sidecar(&redis, bench.effort.cycles, &bench.folder).await?;
+    bench.record("sidecar-cycle", Figure::new(fresh.instructions / 1e3, ""))
+}
+
+/// All instructions of the server's process count, also those that read requests and write replies.
+async fn of_redis(bench: &mut Bench) -> Result<(), Error> {
+    let (folder, port) = (TempDir::with_prefix("pawl-bench-")?, free_port());
+    let redis = start_redis(&folder, port).await?;
+    let mut profiler = Profiler::new(folder.path(), redis.id());
+    let sidecar = Sidecar::start(&redis_spec(port)).await;
+    let mut caller = Caller::of(&sidecar).await?;
+    let cycles = bench.effort.cycles;
+    caller.run(cycles / 5, None).await?;
+    let profile = bench.folder.join("redis-cycle.callgrind");
+    let cost = profiler
+        .count(cycles, &profile, caller.run(cycles, None))
+        .await?;
+    bench.record("redis-cycle", Figure::new(cost.instructions / 1e3, ""))?;
+
+    // The sidecar answers a renewal by itself while its hold covers the ttl, so each one asks for a longer ttl.
+    let path = Sidecar::lock("renewed");
+    let lease = caller
+        .acquire(&path, r#"{"renew":"manual","ttl":"30s"}"#)
+        .await?;
+    let path = format!("/v1/leases/{}/renew", lease.id);
+    let mut renew = async |seconds: u32| {
+        let body = format!(r#"{{"ttl":"{seconds}s"}}"#);
+        caller.post(&path, &body, |_| Some(())).await
+    };
+    // The first one loads the script.
+    renew(60).await?;
+    let before = renewals(&sidecar).await?;
+    let longer = async {
+        for step in 1..=cycles / 10 {
+            renew(60 + 2 * step).await?;
+        }
+        Ok(())
+    };
+    let profile = bench.folder.join("redis-renewal.callgrind");
+    let all = profiler.count(1, &profile, longer).await?.instructions;
+    let calls = renewals(&sidecar).await? - before;
+    bench.record(
+        "redis-renewal",
+        Figure::new(all / calls / 1e3, format!("mean of {calls} calls")),
+    )
+}
+
+/// The renewals that the sidecar has sent to its backend so far.
+async fn renewals(sidecar: &Sidecar) -> Result<f64, Error> {
+    let mut admin = Connection::open(sidecar.admin).await?;
+    let (_, metrics) = admin.send(Method::GET, "/metrics", Bytes::new()).await?;
+    let count = str::from_utf8(&metrics)?.lines().find_map(|line| {
+        let series = line.strip_prefix("pawl_backend_request_seconds_count{")?;
+        let (labels, count) = series.split_once("} ")?;
+        labels.contains(r#"operation="renew""#).then_some(count)
+    });
+    Ok(count.ok_or("the sidecar has sent no renewal")?.parse()?)
+}
+
+async fn start_redis(folder: &TempDir, port: u16) -> Result<Process, Error> {
+    let valgrind = Program {
+        name: "valgrind",
+        install: "apt-get install valgrind",
+    };
+    // The periodic work of the server is rare, so that it hardly counts.
+    let server = format!("redis-server --bind 127.0.0.1 --port {port} --hz 1 --dir");
+    let mut arguments = callgrind::arguments(folder.path()).to_vec();
+    arguments.extend(server.split(' ').map(str::to_owned));
+    arguments.push(folder.path().display().to_string());
+    let redis = Process::start(valgrind, arguments, &[], None, &folder.path().join("log"));
+    for _ in 0..600 {
+        if TcpStream::connect(("127.0.0.1", port)).await.is_ok() {
+            return Ok(redis);
+        }
+        sleep(Duration::from_millis(100)).await;
+    }
+    Err(format!("Redis does not start in callgrind: {}", redis.log()).into())
+}

@@ -1,0 +1,128 @@
+//! The results as a file, and their way into `docs/performance.md`.
+
+use std::{collections::BTreeMap, fs, io::ErrorKind, path::Path};
+
+use pawl_kit::clock::Clock;
+use serde::{Deserialize, Serialize};
+
+use crate::{Error, table};
+
+/// The name of the file with the results.
+pub const FILE: &str = "bench.json";
+
+/// These enclose the generated part of the page.
+const START: &str = "<!-- bench -->\n";
+const END: &str = "<!-- end -->";
+
+/// The newest figure of each row.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub struct Results {
+    /// The processor and its number of cores.
+    pub machine: String,
+    /// By the id of their row.
+    pub figures: BTreeMap<String, Figure>,
+}
+
+/// One result.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct Figure {
+    /// The value, in the unit of its row.
+    pub value: f64,
+    /// The sources of the value, such as the two sides of a ratio.
+    pub details: String,
+    /// The day of the measurement.
+    pub date: String,
+}
+
+impl Figure {
+    /// A figure of today.
+    pub fn new(value: f64, details: impl Into<String>) -> Self {
+        let mut date = Clock::system().wall().to_string();
+        date.truncate("2026-01-01".len());
+        let details = details.into();
+        Self {
+            value,
+            details,
+            date,
+        }
+    }
+}
+
+impl Results {
+    /// Reads the results in `folder`. There are none if the file is missing.
+    pub fn read(folder: &Path) -> Result<Self, Error> {
+        let file = folder.join(FILE);
+        match fs::read(&file) {
+            Err(error) if error.kind() == ErrorKind::NotFound => Ok(Self::default()),
+            read => serde_json::from_slice(&read?)
+                .map_err(|error| format!("{}: {error}; remove the file", file.display()).into()),
+        }
+    }
+
+    /// Writes them to `folder`.
+    pub fn write(&self, folder: &Path) -> Result<(), Error> {
+        Ok(fs::write(
+            folder.join(FILE),
+            serde_json::to_string_pretty(self)? + "\n",
+        )?)
+    }
+}
+
+/// Puts the results in `from` into the table of the page in `docs`. Rows that were not measured keep their figures.
+pub fn publish(from: &Path, docs: &Path) -> Result<(), Error> {
+    let new = Results::read(from)?;
+    if new.figures.is_empty() {
+        return Err(format!("no results in {}: run `make bench` first", from.display()).into());
+    }
+    let (folder, page) = (docs.join("performance"), docs.join("performance.md"));
+    let mut published = Results::read(&folder)?;
+    published.machine = new.machine;
+    published.figures.extend(new.figures);
+    fs::write(&page, render(&fs::read_to_string(&page)?, &published)?)?;
+    published.write(&folder)
+}
+
+fn render(page: &str, results: &Results) -> Result<String, Error> {
+    let missing = || format!("the page needs the lines {START} and {END}");
+    let (before, rest) = page.split_once(START).ok_or_else(missing)?;
+    let (_, after) = rest.split_once(END).ok_or_else(missing)?;
+    Ok([before, START, &table::whole(results), END, after].concat())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn golden_the_page_has_the_published_results() {
+        let docs = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs");
+        let results = Results::read(&docs.join("performance")).unwrap();
+        let page = fs::read_to_string(docs.join("performance.md")).unwrap();
+        let made = render(&page, &results).unwrap();
+        if std::env::var_os("PAWL_BLESS").is_some() {
+            return fs::write(docs.join("performance.md"), made).unwrap();
+        }
+        assert!(made == page, "renew docs/performance.md with PAWL_BLESS=1");
+    }
+
+    #[test]
+    fn publishing_some_rows_keeps_the_others() {
+        let (run, docs) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        let page = docs.path().join("performance.md");
+        fs::create_dir(docs.path().join("performance")).unwrap();
+        fs::write(&page, format!("a\n{START}old\n{END}\nb")).unwrap();
+        assert!(publish(run.path(), docs.path()).is_err());
+        for (id, value) in [("ready", 7.0), ("program", 8.0), ("ready", 9.0)] {
+            let figures = [(id.to_owned(), Figure::new(value, ""))].into();
+            let machine = String::new();
+            Results { machine, figures }.write(run.path()).unwrap();
+            publish(run.path(), docs.path()).unwrap();
+        }
+        let text = fs::read_to_string(page).unwrap();
+        assert!(
+            text.contains("| 9 ms |") && text.contains("| 8 MB |"),
+            "{text}"
+        );
+        assert!(text.starts_with("a\n") && text.ends_with("\nb") && !text.contains("old\n"));
+    }
+}

@@ -1,0 +1,125 @@
+//! The one table of results: its rows, their bounds, and its text.
+
+use std::fmt::Write as _;
+
+use Bound::{AtLeast, AtMost, Unbounded};
+
+use crate::results::{Figure, Results};
+
+/// The aim for a row.
+#[derive(Clone, Copy)]
+enum Bound {
+    AtMost(f64),
+    AtLeast(f64),
+    Unbounded,
+}
+
+/// The id in the results, the description, the unit (`x` for a ratio), and the bound.
+type Row = (&'static str, &'static str, &'static str, Bound);
+
+#[rustfmt::skip]
+const ROWS: [Row; 30] = [
+    ("redis-cold", "Redis: fresh key, Unix socket", "x", AtMost(1.1)),
+    ("redis-repeated", "Redis: same key, Unix socket", "x", AtMost(0.6)),
+    ("go-cold", "Redis: fresh key, Go client file", "x", Unbounded),
+    ("go-repeated", "Redis: same key, Go client file", "x", Unbounded),
+    ("far-cold", "Redis 1 ms away: fresh key", "x", AtMost(0.7)),
+    ("far-repeated", "Redis 1 ms away: same key", "x", AtMost(0.05)),
+    ("one-sidecar", "Redis, 64 connections: 1 sidecar", "x", AtLeast(2.2)),
+    ("four-sidecars", "Redis, 64 connections: 4 sidecars", "x", AtLeast(0.85)),
+    ("four-sidecars-go", "Redis, 64 connections: 4 sidecars, Go `net/http`", "x", AtLeast(0.6)),
+    ("redis-handover", "Redis: hand-over", "x", AtMost(0.05)),
+    ("advisory-cold", "Postgres, Advisory: fresh key", "x", AtMost(3.0)),
+    ("row-cold", "Postgres, Row: fresh key", "x", AtMost(5.0)),
+    ("advisory-repeated", "Postgres, Advisory: same key", "x", AtMost(1.0)),
+    ("advisory-handover", "Postgres, Advisory: hand-over", "x", AtMost(4.0)),
+    ("etcd-cold", "etcd: fresh key", "x", AtMost(1.15)),
+    ("etcd-repeated", "etcd: same key", "x", AtMost(0.1)),
+    ("zookeeper-cold", "ZooKeeper: fresh key", "x", AtMost(1.15)),
+    ("zookeeper-repeated", "ZooKeeper: same key", "x", AtMost(0.1)),
+    ("redis-held", "10,000 held: Redis", " scripts/s", AtMost(30.0)),
+    ("postgres-held", "10,000 held: CPU time of Postgres for a renewal", " ms", AtMost(0.0)),
+    ("etcd-held", "10,000 held: etcd", " writes/s", AtMost(2.0)),
+    ("zookeeper-held", "10,000 held: ZooKeeper", " writes/s", AtMost(2.0)),
+    ("redis-cycle", "Instructions of Redis: a cycle", "k", AtMost(100.0)),
+    ("redis-renewal", "Instructions of Redis: a renewal", "k", AtMost(70.0)),
+    ("sidecar-cycle", "Instructions of the sidecar: a cycle", "k", AtMost(75.0)),
+    ("memory-0", "Resident memory: idle", " MiB", Unbounded),
+    ("memory-1000", "Resident memory: 1,000 leases", " MiB", Unbounded),
+    ("memory-10000", "Resident memory: 10,000 leases", " MiB", Unbounded),
+    ("ready", "Ready after the start", " ms", AtMost(20.0)),
+    ("program", "Size of the program", " MB", Unbounded),
+];
+
+/// All rows as Markdown.
+pub fn whole(results: &Results) -> String {
+    let mut text =
+        "| | result | bound | | details | measured |\n|---|---|---|---|---|---|\n".to_owned();
+    for row in ROWS {
+        // Writing to a string cannot fail.
+        let _ = match results.figures.get(row.0) {
+            Some(figure) => writeln!(text, "| {} | {} |", cells(row, figure), figure.date),
+            None => writeln!(text, "| {} | | {} | | | not yet |", row.1, bound(row)),
+        };
+    }
+    text + "\nThe machine: " + &results.machine + ".\n"
+}
+
+/// One result for the terminal; `None` if the table has no such row.
+pub(crate) fn line(id: &str, figure: &Figure) -> Option<String> {
+    let row = ROWS.into_iter().find(|row| row.0 == id)?;
+    Some(cells(row, figure))
+}
+
+fn cells(row @ (_, what, unit, aim): Row, figure: &Figure) -> String {
+    let verdict = match aim {
+        Unbounded => "",
+        AtMost(most) if figure.value <= most => "reached",
+        AtLeast(least) if figure.value >= least => "reached",
+        _ => "**missed**",
+    };
+    let (value, bound) = (number(figure.value), bound(row));
+    format!(
+        "{what} | {value}{unit} | {bound} | {verdict} | {}",
+        figure.details
+    )
+}
+
+fn bound((_, _, unit, bound): Row) -> String {
+    match bound {
+        Unbounded => String::new(),
+        AtMost(most) => format!("≤ {most}{unit}"),
+        AtLeast(least) => format!("≥ {least}{unit}"),
+    }
+}
+
+/// Three significant digits, without zeros at the end; large numbers as they are.
+pub(crate) fn number(value: f64) -> String {
+    let text = match value.abs() {
+        large if large >= 100.0 => return format!("{value:.0}"),
+        middle if middle >= 10.0 => format!("{value:.1}"),
+        small if small >= 0.1 || small == 0.0 => format!("{value:.2}"),
+        _ => format!("{value:.4}"),
+    };
+    text.trim_end_matches('0').trim_end_matches('.').to_owned()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_missed_bound_is_shown() {
+        let shown = |id, value| line(id, &Figure::new(value, "")).unwrap();
+        assert!(shown("redis-cold", 1.1).contains("| 1.1x | ≤ 1.1x | reached |"));
+        assert!(shown("redis-cold", 1.2).contains("**missed**"));
+        assert!(shown("redis-cold", f64::NAN).contains("**missed**"));
+        assert!(shown("one-sidecar", 2.1).contains("| ≥ 2.2x | **missed** |"));
+    }
+
+    #[test]
+    fn numbers_have_three_digits() {
+        let shown = [0.0, 0.0123, 0.5, 1.239, 12.04, 123.4, 20_000.0].map(number);
+        assert_eq!(shown, ["0", "0.0123", "0.5", "1.24", "12", "123", "20000"]);
+    }
+}
