@@ -144,6 +144,9 @@ pub enum Acquired {
 pub struct Granted {
     /// Its token.
     pub token: BackendToken,
+    /// The key's last token before this one, if the backend reports it. It shows whether another sidecar held the key since this
+    /// one did.
+    pub previous: Option<BackendToken>,
     /// The session that the hold belongs to, or 0 if the backend has no sessions. See [`BackendEvent::SessionLost`].
     pub session: u64,
     /// How long the server keeps the hold, counted from the instant before the request; `None` means the request's ttl.

@@ -22,8 +22,9 @@
 //!    Otherwise the hold is released, and the same call queues the oldest local waiter, backdated by its age.
 //! 6. **Any.** Local waiters are served from the hold; while a remote one waits, at most [`MAX_LOCAL_PASSES`] times.
 //! 7. **Retain.** A hold without leases and waiters is released at once, unless this sidecar acquired it within `retain` after
-//!    another use of the key, and no other sidecar wanted it in between. Such a hold is marked at the backend when it is
-//!    acquired. It is kept for `retain`, or until another sidecar wants it, and is not renewed beyond that time.
+//!    another use of the key, and no other sidecar held or wanted it in between. Such a hold is marked at the backend when it
+//!    is acquired. It is kept for `retain`, or until another sidecar wants it, and is not renewed beyond that time. The driver
+//!    stops retention for new holds while it does not pay ([`Retention`]).
 //! 8. **Modes.** A hold serves leases of its own mode only. Shared leases are served together, up to the first
 //!    exclusive waiter (local or remote) in the queue.
 //! 9. **Lock delay.** After a lease ended without a release, the hold serves nobody for `lock_delay`. It is kept and
@@ -56,6 +57,7 @@ use jitter::Jitter;
 use leases::Leases;
 use phase::{Hold, Phase, Remote};
 use queue::{Queue, Waiter};
+pub use retention::Retention;
 use serve::Admission;
 
 use crate::{
@@ -63,6 +65,7 @@ use crate::{
     lease::{LeaseRef, LeaseView, LossReason, Order},
     name::{HoldIds, Key},
     time::Instant,
+    token::BackendToken,
 };
 
 mod action;
@@ -74,6 +77,7 @@ mod jitter;
 mod leases;
 mod phase;
 mod queue;
+mod retention;
 mod serve;
 mod view;
 
@@ -105,8 +109,12 @@ pub struct Slot {
     look: Duration,
     /// When the last acquire began.
     asked_at: Instant,
-    /// When the last lease ended; `None` if another sidecar wanted the key since.
+    /// When the last lease ended; `None` if another sidecar held or wanted the key since.
     used_at: Option<Instant>,
+    /// The token of the hold that served the last lease.
+    last_token: Option<BackendToken>,
+    /// [`Acquire::may_retain`] of the last caller.
+    may_retain: bool,
     draining: Option<LossReason>,
     last_busy: Option<Busy>,
     last_error: Option<Arc<BackendError>>,
@@ -157,6 +165,8 @@ impl Slot {
             look: Duration::ZERO,
             asked_at: Instant::default(),
             used_at: None,
+            last_token: None,
+            may_retain: false,
             draining: None,
             last_busy: None,
             last_error: None,
@@ -175,7 +185,10 @@ impl Slot {
         self.latest = now;
         self.expire(now, actions);
         match event {
-            Event::Acquire(acquire) => self.arrive(now, Waiter::new(now, acquire), actions),
+            Event::Acquire(acquire) => {
+                self.may_retain = acquire.may_retain;
+                self.arrive(now, Waiter::new(now, acquire), actions);
+            }
             Event::Cancel(waiter) => {
                 self.queue.remove(waiter);
             }
@@ -200,7 +213,10 @@ impl Slot {
                     self.refuse_answered(now, called, actions);
                 }
             }
-            Event::Wanted(wanted) => self.want(now, Remote::new(now, wanted.mode, wanted.age)),
+            Event::Wanted(wanted) => {
+                self.report_kept(false, actions);
+                self.want(now, Remote::new(now, wanted.mode, wanted.age));
+            }
             Event::Turn => self.turn = true,
             Event::Granted {
                 hold,
@@ -236,6 +252,7 @@ impl Slot {
             && self.queue.is_empty()
             && let Admission::Granted(token) = self.admit(now, hold, &waiter)
         {
+            self.report_kept(true, actions);
             self.grant(now, waiter, token, actions);
             return;
         }

@@ -39,6 +39,7 @@ pub(super) fn parse(message: &[u8], read: fn(&str) -> Option<Key>) -> Option<Bac
                 request,
                 granted: Granted {
                     token,
+                    previous: None,
                     session: 0,
                     valid_for: None,
                     wanted,
@@ -117,6 +118,7 @@ mod tests {
             request: 3,
             granted: Granted {
                 token: BackendToken::try_new(77).unwrap(),
+                previous: None,
                 session: 0,
                 valid_for: None,
                 wanted,

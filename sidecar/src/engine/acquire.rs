@@ -81,7 +81,10 @@ impl State {
         if let Some(acquisition) = self.acquisitions.get_mut(id) {
             let slot = acquisition.at;
             acquisition.queued = self.slots.enter(slot);
-            self.slots.push(slot, Event::Acquire(acquisition.request()));
+            let entry = self.slots.get(slot);
+            let may_retain = entry.is_some_and(|at| at.service.retention.borrow_mut().admits());
+            let request = acquisition.request(may_retain);
+            self.slots.push(slot, Event::Acquire(request));
         }
     }
 

@@ -51,7 +51,7 @@ pub(super) enum Progress {
 
 impl Acquisition {
     /// The request to its slot.
-    pub(super) fn request(&self) -> Acquire {
+    pub(super) fn request(&self, may_retain: bool) -> Acquire {
         Acquire {
             waiter: self.waiter,
             mode: self.mode,
@@ -62,6 +62,7 @@ impl Acquisition {
             // Taken keys have no idle limit while the acquisition waits for the others.
             is_attached: self.attached || self.several.is_some(),
             owner: self.owner.clone(),
+            may_retain,
         }
     }
 

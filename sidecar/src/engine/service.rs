@@ -12,7 +12,7 @@ use pawl_crds::conditions::reasons;
 use pawl_lock::{
     Backend, BackendError, FencingToken, Key,
     backend::{Profile, Retry},
-    slot::Terms,
+    slot::{Retention, Terms},
 };
 use tokio::sync::Notify;
 
@@ -36,6 +36,7 @@ pub(super) struct Service {
     /// The newest settings. Running leases keep the terms of their grant.
     pub(super) settings: RefCell<Rc<Settings>>,
     pub(super) health: RefCell<Health>,
+    pub(super) retention: RefCell<Retention>,
     /// The largest token that this sidecar was granted.
     pub(super) newest: Cell<FencingToken>,
     /// Asks the keeper to check the backend now.
@@ -79,6 +80,7 @@ impl Service {
             metrics,
             settings: RefCell::new(settings),
             health: RefCell::default(),
+            retention: RefCell::default(),
             newest: Cell::new(FencingToken::MIN),
             check_now: Notify::new(),
             slots: RefCell::default(),

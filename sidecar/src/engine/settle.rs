@@ -46,6 +46,11 @@ impl State {
             Action::Confirmed { lease, answer } => {
                 self.leases.confirmed(now, (slot, lease), answer);
             }
+            Action::Kept { is_reused } => {
+                if let Some(entry) = self.slots.get(slot) {
+                    entry.service.retention.borrow_mut().count(is_reused);
+                }
+            }
         }
     }
 

@@ -105,7 +105,7 @@ impl<'a> Draft<'a> {
             claim.ttl = ttl;
             claim.owner = request.owner.clone();
             self.write(index);
-            return self.granted(index);
+            return self.granted(index, None);
         }
         if let Some(until) = self.obstacle(request) {
             self.take_place(request);
@@ -114,19 +114,25 @@ impl<'a> Draft<'a> {
         }
         self.remove(|claim| claim.id == request.hold);
         self.tidy(Duration::ZERO);
+        let previous = BackendToken::try_new(self.record.token).ok();
         self.record.token = self.next_token()?;
         let mut claim = Claim::new(request, self.view.wall);
         claim.token = self.record.token;
         // Holders come first.
         self.record.claims.insert(0, claim);
         self.write(0);
-        self.granted(0)
+        self.granted(0, previous)
     }
 
-    fn granted(&mut self, index: usize) -> Result<Acquired, NoRoom> {
+    fn granted(
+        &mut self,
+        index: usize,
+        previous: Option<BackendToken>,
+    ) -> Result<Acquired, NoRoom> {
         let claim = &self.record.claims[index];
         let granted = Granted {
             token: BackendToken::try_new(claim.token).map_err(|_| NoRoom::Tokens)?,
+            previous,
             session: 0,
             valid_for: None,
             wanted: self.wanted(claim.mode).map(|(_, wanted)| wanted),

@@ -56,6 +56,11 @@ pub enum Action {
         /// Its answer. Another follows only after [`Confirmation::Unknown`].
         answer: Confirmation,
     },
+    /// A hold that was kept without a lease is needed. The driver counts that in a [`super::Retention`].
+    Kept {
+        /// True if it serves another lease, false if it is wanted elsewhere.
+        is_reused: bool,
+    },
 }
 
 /// The backend's answer about a released lease.

@@ -54,7 +54,7 @@ impl Slot {
                 self.terms.order
             },
             is_placed: placed.can_wait(now),
-            may_idle: first.mode == Mode::Exclusive && self.remembers_use(now),
+            may_idle: first.mode == Mode::Exclusive && self.may_retain && self.remembers_use(now),
             keep: self.terms.poll * 3,
             called: now,
             request: 0,
@@ -231,6 +231,8 @@ impl Slot {
                 self.last_error = None;
                 self.last_busy = None;
                 let mut hold = Hold::new(now, attempt, granted);
+                // A larger token was that of another sidecar, which would probably have to ask for a kept hold.
+                hold.attempt.may_idle &= granted.previous <= self.last_token;
                 self.failures = 0;
                 if hold.deadline.is_over(now) {
                     // The answer arrived after the deadline, so the hold must not be used.
@@ -270,6 +272,8 @@ impl Slot {
 
     fn busy(&mut self, now: Instant, mut attempt: Attempt, busy: Busy) -> Phase {
         self.failures = 0;
+        // Another sidecar uses the key, so the next hold is not kept.
+        (self.used_at, attempt.may_idle) = (None, false);
         let is_idle = busy.holder.as_ref().map(|holder| holder.may_be_idle);
         let took = now.saturating_since(attempt.called);
         self.look = match is_idle {

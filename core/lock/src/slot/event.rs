@@ -74,6 +74,8 @@ pub struct Acquire {
     pub is_attached: bool,
     /// The owner's display name.
     pub owner: Owner,
+    /// Whether a hold that is acquired for it may be kept afterwards: see [`super::Retention`].
+    pub may_retain: bool,
 }
 
 /// The events that a slot processes.

@@ -72,7 +72,7 @@ pub(super) struct Attempt {
     pub(super) order: Order,
     /// Whether one of its calls asked for a place in the queue.
     pub(super) is_placed: bool,
-    /// Whether the hold may be kept without a lease, because this sidecar used the key just before.
+    /// Whether the hold may be kept without a lease, because this sidecar used the key just before, and no other did since.
     pub(super) may_idle: bool,
     /// How long that place lasts at most after the call.
     pub(super) keep: Duration,
@@ -155,6 +155,7 @@ impl Hold {
     pub(super) fn new(now: Instant, attempt: Attempt, granted: Granted) -> Self {
         let Granted {
             token,
+            previous: _,
             session,
             valid_for,
             wanted: _,

@@ -39,6 +39,7 @@ impl Waiter {
             max_hold,
             is_attached,
             owner,
+            may_retain: _,
         } = acquire;
         Self {
             id: waiter,
@@ -181,6 +182,7 @@ mod tests {
             max_hold: Duration::from_secs(1),
             is_attached: false,
             owner: Owner::try_new("me").unwrap(),
+            may_retain: true,
         };
         Waiter::new(Instant::from_nanos(0), acquire)
     }

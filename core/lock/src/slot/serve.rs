@@ -147,6 +147,7 @@ impl Slot {
             return;
         };
         hold.served += 1;
+        self.last_token = Some(hold.token);
         hold.is_retained = is_again && hold.attempt.may_idle;
         hold.passes = if is_passed {
             hold.passes.saturating_add(1)
@@ -225,7 +226,15 @@ impl Slot {
             || now >= self.retained_until(hold)
     }
 
-    /// Whether this sidecar used the key within `retain`, and no other is known to have wanted it since.
+    /// Reports the fate of the hold if it is kept without a lease.
+    pub(super) fn report_kept(&self, is_reused: bool, actions: &mut Vec<Action>) {
+        if matches!(&self.phase, Phase::Holding(hold) if hold.is_retained && self.leases.is_empty())
+        {
+            actions.push(Action::Kept { is_reused });
+        }
+    }
+
+    /// Whether this sidecar used the key within `retain`, and no other is known to have held or wanted it since.
     pub(super) fn remembers_use(&self, now: Instant) -> bool {
         self.use_forgotten_at().is_some_and(|end| now < end)
     }

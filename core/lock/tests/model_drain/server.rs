@@ -127,6 +127,7 @@ pub(crate) fn acquired(Got(token): Got) -> Acquired {
     match token {
         Some(token) => Acquired::Granted(Granted {
             token: BackendToken::try_new(token).unwrap(),
+            previous: None,
             session: 0,
             wanted: None,
             valid_for: None,

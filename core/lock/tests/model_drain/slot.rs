@@ -80,5 +80,6 @@ pub(crate) fn acquire(caller: u64) -> Event {
         max_hold: Duration::from_secs(600),
         is_attached: false,
         owner: Owner::try_new("me").unwrap(),
+        may_retain: true,
     })
 }

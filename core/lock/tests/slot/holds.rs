@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use pawl_lock::{
     BackendError, BackendToken, Instant,
-    backend::{Acquired, Granted, Released, Renewed},
+    backend::{Acquired, Busy, Granted, Released, Renewed},
     lease::{Mode, Order, Renew},
-    slot::{Action, Answer, Call, Event},
+    slot::{Action, Answer, Call, CallId, Event},
 };
 
 use crate::story::{Story, granted, wanted};
@@ -65,6 +65,7 @@ fn a_hold_without_tokens_left_is_acquired_again() {
     let token = BackendToken::try_new(9).unwrap();
     let next = Some(Acquired::Granted(Granted {
         token,
+        previous: None,
         session: 0,
         wanted: None,
         valid_for: None,
@@ -87,6 +88,7 @@ fn a_grant_of_a_session_that_has_ended_is_acquired_again_before_use() {
     story.on(Event::SessionLost { session: 4 });
     let granted = Granted {
         token: BackendToken::MIN,
+        previous: None,
         session: 4,
         wanted: None,
         valid_for: None,
@@ -134,6 +136,54 @@ fn a_key_that_is_used_once_or_wanted_elsewhere_is_released_at_once() {
     let lease = story.grant().lease;
     story.release(lease);
     assert!(matches!(story.call().1, Call::Release(_)), "not retained");
+}
+
+/// A slot that has just used the key with the token 7, and asks for it again.
+fn asking_again() -> (Story, CallId) {
+    let (mut story, lease) = Story::held(7);
+    let (call, _) = story.release(lease).call();
+    let released = Released {
+        was_owner: true,
+        next: None,
+    };
+    story.answer(call, Answer::Release(Ok(released)));
+    story.acquire(Mode::Exclusive, 5_000, Renew::Auto);
+    let (call, _) = story.call();
+    (story, call)
+}
+
+/// Releases the next lease, and returns whether its hold stays.
+fn is_retained(story: &mut Story) -> bool {
+    let lease = story.grant().lease;
+    let is_call = |action: &Action| matches!(action, Action::Call { .. });
+    !story.release(lease).actions.iter().any(is_call)
+}
+
+#[test]
+fn a_key_that_another_sidecar_held_in_between_is_not_retained() {
+    for (previous, is_expected) in [(0, true), (7, true), (8, false)] {
+        let (mut story, call) = asking_again();
+        let granted = Granted {
+            token: BackendToken::try_new(9).unwrap(),
+            previous: BackendToken::try_new(previous).ok(),
+            session: 0,
+            valid_for: None,
+            wanted: None,
+        };
+        story.answer(call, Answer::Acquire(Ok(Acquired::Granted(granted))));
+        assert_eq!(is_retained(&mut story), is_expected, "after {previous}");
+    }
+}
+
+/// This needs no previous token, which a grant to a place does not have.
+#[test]
+fn a_key_that_was_busy_is_not_retained() {
+    let (mut story, call) = asking_again();
+    story.answer(call, Answer::Acquire(Ok(Acquired::Busy(Busy::default()))));
+    let (call, what) = story.on(Event::Turn).call();
+    assert!(matches!(what, Call::Acquire(request) if !request.may_idle));
+    story.answer(call, granted(9, None));
+    assert!(!is_retained(&mut story));
 }
 
 #[test]
@@ -184,6 +234,7 @@ fn a_hold_is_believed_no_longer_than_the_server_keeps_it() {
     let asked = story.now;
     let granted = Granted {
         token: BackendToken::MIN,
+        previous: None,
         session: 0,
         valid_for: Some(Duration::from_secs(6)),
         wanted: None,
@@ -218,6 +269,7 @@ fn a_hold_that_is_kept_for_less_than_the_ttl_serves_leases_without_a_renewal_eac
     let valid_for = Some(Duration::from_secs(1));
     let granted = Granted {
         token: BackendToken::MIN,
+        previous: None,
         session: 0,
         valid_for,
         wanted: None,

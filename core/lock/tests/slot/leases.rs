@@ -242,6 +242,7 @@ fn a_lease_of_a_lost_session_is_uncertain_until_a_renewal_confirms_it() {
         let (call, _) = story.call();
         let granted = Granted {
             token: BackendToken::MIN,
+            previous: None,
             session: 4,
             wanted: None,
             valid_for: None,

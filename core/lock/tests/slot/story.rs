@@ -58,6 +58,7 @@ impl Story {
             max_hold: Duration::from_secs(600),
             is_attached: false,
             owner: Owner::try_new("me").unwrap(),
+            may_retain: true,
         }));
         waiter
     }
@@ -138,6 +139,7 @@ pub(crate) fn granted(token: u64, wanted: Option<Wanted>) -> Answer {
     let token = BackendToken::try_new(token).unwrap();
     Answer::Acquire(Ok(Acquired::Granted(Granted {
         token,
+        previous: None,
         session: 0,
         valid_for: None,
         wanted,

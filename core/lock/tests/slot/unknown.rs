@@ -222,6 +222,7 @@ fn a_place_that_outlasts_its_ttl_is_given_up_when_the_caller_leaves() {
         max_hold: Duration::from_secs(600),
         is_attached: false,
         owner: Owner::try_new("me").unwrap(),
+        may_retain: true,
     }));
     let (call, Call::Acquire(asked)) = story.call() else {
         panic!("an acquire")

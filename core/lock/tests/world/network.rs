@@ -141,7 +141,7 @@ impl World {
                     );
                 }
             },
-            Action::Confirmed { .. } => {}
+            Action::Confirmed { .. } | Action::Kept { .. } => {}
         }
     }
 }

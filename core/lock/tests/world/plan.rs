@@ -110,6 +110,7 @@ impl World {
                     max_hold: Duration::from_millis(max_hold_ms),
                     is_attached: false,
                     owner: owner(),
+                    may_retain: true,
                 };
                 let waiting = Waiting {
                     sidecar,

@@ -214,6 +214,7 @@ impl Server {
         let token = BackendToken::try_new(token).expect("a handful of tokens");
         Acquired::Granted(Granted {
             token,
+            previous: BackendToken::try_new(token.get() - 1).ok(),
             session: 0,
             valid_for: None,
             wanted: self.wanted(now, hold, mode),

@@ -362,6 +362,7 @@ fn read_acquired(caller: Caller<'_>, row: &Row) -> Result<Answer<Acquired>, Fail
     match status(row)?.as_str() {
         "granted" => Ok(Answer::Good(Acquired::Granted(Granted {
             token: read_token(get(row, "granted_token")?)?,
+            previous: None,
             session: caller.session_number(),
             valid_for: None,
             wanted: read_wanted(row)?,

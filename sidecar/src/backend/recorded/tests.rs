@@ -94,6 +94,7 @@ fn acquire(waiter: u64, ttl: u64, wait_until: pawl_lock::Instant) -> Acquire {
         max_hold: Duration::from_secs(20),
         is_attached: false,
         owner: Owner::try_new("app").unwrap(),
+        may_retain: true,
     }
 }
 

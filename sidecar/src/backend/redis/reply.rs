@@ -110,6 +110,7 @@ pub fn acquired(value: Value) -> Result<Acquired, BackendError> {
     match number(&items, 0) {
         1 => Ok(Acquired::Granted(Granted {
             token: token(&items, 1).ok_or_else(not_understood)?,
+            previous: None,
             session: 0,
             valid_for: None,
             wanted: wanted(&items, 2),

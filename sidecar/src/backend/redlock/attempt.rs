@@ -69,6 +69,7 @@ pub(super) async fn attempt(
             finish(nodes, answers, &tally, &request);
             Acquired::Granted(Granted {
                 token,
+                previous: tally.previous,
                 session: 0,
                 valid_for: None,
                 wanted: tally.wanted(),

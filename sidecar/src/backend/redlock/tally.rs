@@ -15,6 +15,8 @@ pub struct Tally {
     ballot: Ballot,
     /// The nodes that granted it, with the tokens that they assigned.
     pub granted: Vec<(usize, BackendToken)>,
+    /// The largest token that these nodes had assigned before. Every majority has a node that knows the last hold.
+    pub previous: Option<BackendToken>,
     refusals: Vec<Busy>,
     /// The errors of the others, including timeouts.
     pub errors: Vec<BackendError>,
@@ -29,6 +31,7 @@ impl Tally {
             quorum,
             ballot: Ballot::new(quorum),
             granted: Vec::new(),
+            previous: None,
             refusals: Vec::new(),
             errors: Vec::new(),
             heard: vec![false; quorum.nodes()],
@@ -42,6 +45,7 @@ impl Tally {
         let vote = match answer {
             Ok(Acquired::Granted(granted)) => {
                 self.granted.push((node, granted.token));
+                self.previous = self.previous.max(granted.previous);
                 self.wanted = oldest(self.wanted, granted.wanted);
                 Vote::Granted(granted.token)
             }
@@ -192,6 +196,7 @@ mod tests {
         let mut tally = Tally::new(Quorum::try_new(3).unwrap());
         let granted = Granted {
             token: BackendToken::MIN,
+            previous: None,
             session: 0,
             valid_for: None,
             wanted: Some(Wanted {

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::bench::{key, now, on_bench, settings, turns, wait};
+use super::bench::{Bench, key, now, on_bench, settings, turns, wait};
 use crate::engine::{Ask, EngineError};
 
 const SPEC: &str = "{backend: {memory: {}}, lease: {ttl: 10s, retain: 60s}}";
@@ -23,6 +23,45 @@ fn a_retained_hold_goes_to_the_sidecar_that_wants_it_without_delay() {
         turns().await;
         let granted = now(&mut asked).expect("no time passed").unwrap();
         assert!(granted.grants[0].token > first.grants[0].token);
+        beside.abort();
+    });
+}
+
+/// Uses a key once, and returns whether its hold is kept afterwards.
+async fn is_kept(bench: &Bench, name: &str) -> bool {
+    let mut asked = bench.begin(name, wait(9)).unwrap();
+    turns().await;
+    let lease = now(&mut asked).expect("no time passed").unwrap().lease_id;
+    bench.engine.release(&lease, false).await.unwrap();
+    turns().await;
+    bench.holders(name).await == 1
+}
+
+#[test]
+fn retention_pauses_while_most_kept_holds_are_wanted_elsewhere() {
+    on_bench(SPEC, async |one| {
+        let two = one.another();
+        two.apply(vec![settings("p", SPEC)]);
+        let beside = two.start();
+        turns().await;
+        let mut kept = Vec::new();
+        for number in 0..80 {
+            let name = format!("shared/{number}");
+            is_kept(&one, &name).await;
+            kept.push(is_kept(&one, &name).await);
+            is_kept(&two, &name).await;
+        }
+        assert_eq!(kept[..16], [true; 16]);
+        let later = kept[16..].iter().filter(|is_kept| **is_kept).count();
+        assert!(later <= 8, "{later} of 64 were kept");
+        // A sample finds the key that no other sidecar uses, and its leases make up for the losses.
+        for _ in 0..40 {
+            is_kept(&one, "own").await;
+        }
+        for name in ["b", "c", "d"] {
+            is_kept(&one, name).await;
+            assert!(is_kept(&one, name).await, "{name}");
+        }
         beside.abort();
     });
 }

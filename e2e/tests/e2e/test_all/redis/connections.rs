@@ -165,6 +165,7 @@ async fn a_server_that_is_away_is_asked_with_backoff() {
         &attempt(),
         pawl_lock::backend::Granted {
             token: pawl_lock::BackendToken::MIN,
+            previous: None,
             session: 0,
             valid_for: None,
             wanted: None,

@@ -50,6 +50,7 @@ impl Calls {
         let granted = |row: &Row| {
             let granted = Granted {
                 token: read_token(get(row, "granted_token")?)?,
+                previous: None,
                 session: caller.session_number(),
                 valid_for: None,
                 wanted: None,

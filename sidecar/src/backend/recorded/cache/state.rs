@@ -75,6 +75,7 @@ impl State {
                         *sessions += 1;
                         let granted = Granted {
                             token,
+                            previous: None,
                             session: *sessions,
                             valid_for: Some(claim.lasts()),
                             wanted: draft.wanted(claim.mode).map(|(_, wanted)| wanted),
