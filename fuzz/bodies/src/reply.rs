@@ -15,7 +15,7 @@ use redis::Value;
 const END: &[u8] = b"\n--\n";
 const NODES: usize = 3;
 
-/// The answers of up to three nodes. Only an array that begins with 1 is a grant, and only a majority of grants is a
+/// The answers of up to three nodes. Only a text that begins with `granted` is a grant, and only a majority of grants is a
 /// grant of Redlock. An answer that cannot be parsed is unknown, not refused.
 pub fn reply(input: &[u8]) {
     let quorum = Quorum::try_new(NODES).unwrap();
@@ -27,10 +27,10 @@ pub fn reply(input: &[u8]) {
             continue;
         };
         alone(&value);
-        let answer = reply::acquired(value.clone());
+        let answer = reply::read(&value, reply::acquired);
         grants += usize::from(matches!(answer, Ok(Acquired::Granted(_))));
         tally.note(node, answer);
-        let inspected = reply::inspected(value);
+        let inspected = reply::read(&value, reply::inspected);
         shown.extend(inspected.into_iter().flat_map(|seen| seen.holders));
     }
     // A node reports a holder once for each of its holds, and any node may lie. The result must not have more holders
@@ -65,14 +65,15 @@ fn split(mut input: &[u8]) -> Vec<&[u8]> {
 
 /// Parses one answer as the answer of each call.
 fn alone(value: &Value) {
-    let says_yes = matches!(value, Value::Array(items) if is_one(items.first()));
-    match reply::acquired(value.clone()) {
+    let says =
+        |word: &str| matches!(value, Value::BulkString(text) if text.starts_with(word.as_bytes()));
+    match reply::read(value, reply::acquired) {
         Ok(Acquired::Granted(granted)) => {
-            assert!(says_yes);
+            assert!(says("granted "));
             assert!((1..=BackendToken::MAX.get()).contains(&granted.token.get()));
         }
         Ok(Acquired::Busy(busy)) => {
-            assert!(!says_yes);
+            assert!(says("busy"));
             assert_ne!(busy.retry_in, Some(std::time::Duration::ZERO));
         }
         Err(error) => {
@@ -80,32 +81,26 @@ fn alone(value: &Value) {
             assert_eq!(error.outcome(), Outcome::Unknown);
         }
     }
-    if let Ok(renewed) = reply::renewed(Value::Array(vec![value.clone()]), 1) {
-        let is_extended = |renewed| matches!(renewed, Some(Renewed::Extended { .. }));
-        assert_eq!(says_yes, renewed.into_iter().all(is_extended));
+    for requests in [1, 3] {
+        if let Ok(renewed) = reply::read(value, |text| reply::renewed(text, requests)) {
+            assert_eq!(renewed.len(), requests);
+            let is_extended = matches!(renewed[0], Some(Renewed::Extended { .. }));
+            assert_eq!(is_extended, says("extended"));
+        }
     }
     for has_next in [false, true] {
-        if let Ok(released) = reply::released(value.clone(), has_next) {
+        if let Ok(released) = reply::read(value, |text| reply::released(text, has_next)) {
             assert_eq!(released.next.is_some(), has_next);
-            assert_eq!(released.was_owner, says_yes);
+            assert_eq!(released.was_owner, says("1"));
         }
     }
-    assert_eq!(reply::abandoned(value).is_ok(), *value == Value::Int(1));
-    if let Ok(Some(raised)) = reply::raised(value) {
+    let is_settled = *value == Value::BulkString(b"settled".to_vec());
+    assert_eq!(reply::read(value, reply::abandoned).is_ok(), is_settled);
+    if let Ok(Some(raised)) = reply::read(value, reply::raised) {
         assert!(raised.get() > 0);
     }
-    if let Ok(FenceVerdict::Stale { highest }) = reply::fenced(value.clone()) {
+    if let Ok(FenceVerdict::Stale { highest }) = reply::read(value, reply::fenced) {
         assert!(FencingToken::try_new(highest.get()).is_ok());
     }
-    let _ = reply::probed(value.clone());
-}
-
-fn is_one(item: Option<&Value>) -> bool {
-    match item {
-        Some(Value::Int(number)) => *number == 1,
-        Some(Value::BulkString(text)) => {
-            std::str::from_utf8(text).is_ok_and(|text| text.parse() == Ok(1))
-        }
-        _ => false,
-    }
+    let _ = reply::read(value, reply::probed);
 }

@@ -95,7 +95,7 @@ impl Redlock {
             let subscription = subscription(process, Arc::clone(&sink));
             nodes.push(Node::new(Link::new(endpoint, Some(subscription))));
         }
-        let calls = Calls::new(scope, process, config.remember, Server::Node);
+        let calls = Calls::new(&scope, process, config.remember, Server::Node);
         Ok(Self {
             nodes: Arc::new(Nodes::new(config, quorum, calls, clock, nodes)),
             sink,

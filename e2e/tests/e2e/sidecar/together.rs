@@ -15,6 +15,7 @@ use pawl_e2e::{
     stalls::Stalls,
 };
 use pawl_kit::clock::Clock;
+use pawl_lock::token::LEASES_PER_HOLD;
 use rustix::process::Signal;
 use serde_json::{Value, json};
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
@@ -142,6 +143,32 @@ async fn a_try_follows_a_release(backend: &str) {
     }
     // A try waits 10 ms for a release that is on its way. A busy machine delays a few for longer, which law 10 allows.
     assert!(refused.len() <= 3, "{backend}: {refused:#?}");
+}
+
+/// A sidecar does not retain a key that another one held since its own last use. Postgres does not report that.
+#[tokio::test]
+async fn sidecars_that_take_turns_retain_nothing() {
+    for backend in ["redis", "redlock", "etcd"] {
+        let [one, other] = two(backend).await;
+        let path = lock(backend, "in-turns");
+        // Only the first lease of a hold has a token that is a multiple of the number of its leases.
+        let is_from_retained = async |sidecar: &Sidecar| {
+            let lease = wait_for(sidecar, &path).await;
+            let mut caller = sidecar.connect().await.unwrap();
+            caller.release(&lease.id).await.unwrap();
+            // The release reaches the server meanwhile, so that the next acquire does not find the key busy.
+            sleep(Duration::from_millis(30)).await;
+            !lease.token.is_multiple_of(LEASES_PER_HOLD.into())
+        };
+        for sidecar in [&one, &other, &one, &other, &one, &one] {
+            assert!(!is_from_retained(sidecar).await, "{backend}");
+        }
+        let mut leases = 0;
+        while !is_from_retained(&one).await {
+            leases += 1;
+            assert!(leases < 10, "{backend}: a key of its own is not retained");
+        }
+    }
 }
 
 /// A try with an event stream behaves like any other: an ordinary refusal while another pod uses the key, or a grant as

@@ -9,7 +9,8 @@ use pawl_e2e::server::{
 };
 use pawl_kit::clock::Clock;
 use pawl_lock::{
-    Backend, BackendError, Deadline, FencingToken, HoldId, Key, Namespace, Owner, PolicyName, Ttl,
+    Backend, BackendError, BackendToken, Deadline, FencingToken, HoldId, Key, Namespace, Owner,
+    PolicyName, Ttl,
     backend::{
         AbandonRequest, Abandoned, AcquireRequest, Acquired, FenceVerdict, Granted, Outcome,
         ReleaseRequest, RenewRequest, Renewed,
@@ -110,7 +111,13 @@ fn name() -> String {
 }
 
 fn is_there(node: &RedisServer) -> bool {
-    node.run::<bool>(&["EXISTS", &name()])
+    let head: Option<String> = node.run(&["GET", &name()]);
+    head.is_some_and(|head| head.ends_with("somebody"))
+}
+
+/// Makes a node remember a token of the free key.
+fn set_token(node: &RedisServer, token: u64) {
+    let _: String = node.run(&["SET", &name(), &format!("pawl1 {token} 0 -")]);
 }
 
 async fn until(what: &str, mut is_so: impl FnMut() -> bool) {
@@ -302,9 +309,8 @@ async fn a_node_that_restarted_empty_does_not_count_at_first() {
 async fn tokens_that_differ_are_raised_to_one() {
     let nodes = RedisNodes::start(3);
     let ahead = 4_000_000_000_000_u64;
-    let meta = format!("{}:m", name());
-    let _: i64 = nodes[0].run(&["HSET", &meta, "t", &ahead.to_string()]);
-    let _: i64 = nodes[1].run(&["HSET", &meta, "t", &(ahead + 7).to_string()]);
+    set_token(&nodes[0], ahead);
+    set_token(&nodes[1], ahead + 7);
     let urls = nodes.urls();
     let a = backend(urls.clone(), Duration::from_millis(100)).await;
     let mut last = 0;
@@ -314,6 +320,8 @@ async fn tokens_that_differ_are_raised_to_one() {
         let hold = attempt(Duration::from_secs(60));
         let granted = take(&a, &hold).await;
         assert!(granted.token.get() > last, "{} after {last}", granted.token);
+        let previous = granted.previous.map_or(0, BackendToken::get);
+        assert!(previous >= last, "{previous} is reported after {last}");
         last = granted.token.get();
         let_go(&a, &hold, granted).await;
         nodes[round % 3].resume();

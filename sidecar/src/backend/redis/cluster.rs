@@ -3,7 +3,7 @@
 //! All names of one lock have one hash tag, so they lie in one slot and on one node.
 //!
 //! * **`MOVED`** names the new owner of a slot: the map is changed, and the call is repeated there.
-//! * **`ASK` and `TRYAGAIN`** mean that the slot is being moved just now. A script needs all names of a lock at one node, so
+//! * **`ASK` and `TRYAGAIN`** mean that the slot is being moved just now. A script needs both names of a lock at one node, so
 //!   the call is repeated until the slot has arrived, for a second at most. A small slot takes milliseconds. A lease ends if the
 //!   move takes longer than the rest of its ttl.
 //! * **A node that cannot be reached** makes the sidecar ask the others for the map: its replica may be the primary now.
@@ -34,7 +34,7 @@ use tokio::{
 
 use super::{
     InvalidUrl, Redis, RedisConfig,
-    calls::{Calls, Server},
+    calls::{Calls, PROBE_KEY, Server},
     connection::{Endpoint, Kind, Link},
 };
 use crate::backend::Scope;
@@ -83,7 +83,7 @@ impl RedisCluster {
         process: u64,
     ) -> Result<Self, InvalidUrl> {
         let cluster = Self {
-            names: Calls::new(scope.clone(), process, config.remember, Server::Alone),
+            names: Calls::new(&scope, process, config.remember, Server::Alone),
             config,
             seeds: nodes,
             scope,
@@ -155,7 +155,7 @@ impl RedisCluster {
     where
         F: Future<Output = Result<T, BackendError>>,
     {
-        let slot = self.names.slot(key);
+        let slot = self.names.slot(key.as_str());
         let start = Instant::now();
         let mut pause = FIRST_PAUSE;
         loop {
@@ -263,7 +263,7 @@ impl RedisCluster {
         let nodes: Vec<Arc<Redis>> = self.map.lock().nodes().values().cloned().collect();
         let checked = join_all(nodes.iter().map(|node| node.check_server())).await;
         let mut findings: Vec<Finding> = Vec::new();
-        let probe = self.owner(self.names.probe_slot()).await?;
+        let probe = self.owner(self.names.slot(PROBE_KEY)).await?;
         let probed = probe.check_rights().await?;
         for found in checked.into_iter().chain([Ok(probed)]) {
             for finding in found? {

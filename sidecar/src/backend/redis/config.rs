@@ -25,7 +25,7 @@ pub struct RedisConfig {
     /// Whether locks are given although the server may evict them (`maxmemory-policy` other than `noeviction`).
     pub allow_eviction: bool,
     /// How long the last token of a key is kept after the key's last use. Tokens climb even if the server's clock is set back
-    /// by up to this much. The same time is set for the shared holders of a key, so it must be longer than any ttl.
+    /// by up to this much. The hold is stored with the token, so it must be longer than any ttl and its lock delay.
     pub remember: Duration,
     /// How long making a connection may take, with TLS and authentication.
     pub connect_timeout: Duration,

@@ -204,6 +204,14 @@ impl Failure {
                 Config,
                 "the Redis server does not take the user and password",
             ),
+            // Scripts read a value before they write it.
+            "PAWLFORMAT" | "WRONGTYPE" => not_applied(
+                Config,
+                "the Redis server has a value of an unknown format under the name of this lock, and it is left unchanged: run one \
+                 version of Pawl in all sidecars that share the key, or stop the program that wrote it and delete it (\"What is \
+                 stored\" in docs/backends.md has the names)",
+            )
+            .map(|failure| failure.with_reason(reasons::VERSION_UNSUPPORTED)),
             // A script may fail at a forbidden command after earlier ones had their effect.
             code if code == "NOPERM" || is_forbidden_in_script(error) => Some(Self::new(
                 Config,
@@ -235,30 +243,21 @@ impl From<Failure> for BackendError {
 }
 
 /// The commands that locks need, whether sent or called by scripts.
-pub const COMMANDS: [&str; 23] = [
+pub const COMMANDS: [&str; 14] = [
     "EVALSHA",
     "EVAL",
     "TIME",
     "GET",
     "SET",
     "DEL",
-    "EXISTS",
-    "HGET",
-    "HMGET",
-    "HSET",
-    "HDEL",
-    "HKEYS",
-    "PEXPIRE",
     "PEXPIREAT",
     "PEXPIRETIME",
     "ZADD",
     "ZSCORE",
-    "ZRANK",
     "ZCARD",
+    "ZLEXCOUNT",
     "ZRANGE",
-    "ZRANGEBYSCORE",
     "ZREM",
-    "ZREMRANGEBYSCORE",
 ];
 /// Commands that are optional. `WAIT` is needed for `waitReplicas`.
 const OPTIONAL: [&str; 7] = [
@@ -368,7 +367,7 @@ mod tests {
                 Unknown,
             ),
             ("ERR something", Protocol, Unknown),
-            ("WRONGTYPE Operation against a key", Protocol, Unknown),
+            ("WRONGTYPE Operation against a key", Config, NotApplied),
             ("PAWLCLOCK the clock", Protocol, Unknown),
             ("NEWERROR nobody knows", Protocol, Unknown),
         ] {

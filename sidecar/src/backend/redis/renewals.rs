@@ -75,12 +75,8 @@ impl Server {
     }
 
     async fn renew(&self, request: &RenewRequest) -> Result<Renewed, BackendError> {
-        let answers = self.ask(std::slice::from_ref(request)).await?;
-        answers
-            .into_iter()
-            .flatten()
-            .next()
-            .ok_or_else(reply::not_understood)
+        let mut answers = self.ask(std::slice::from_ref(request)).await?;
+        answers.pop().flatten().ok_or_else(reply::not_understood)
     }
 
     async fn ask(&self, requests: &[RenewRequest]) -> Result<Vec<Option<Renewed>>, BackendError> {

@@ -9,7 +9,6 @@ use futures::{
 use pawl_lock::{
     BackendError, BackendToken, HoldId, Instant, Key, Ttl,
     backend::{AcquireRequest, Acquired, Category, Granted, Outcome, ReleaseRequest, Released},
-    lease::Mode,
     quorum::{Verdict, is_worth},
 };
 use tokio::{sync::oneshot, time::timeout};
@@ -138,7 +137,12 @@ async fn cast(
         (Some(release), refused) => {
             let next = refused.is_none().then_some(&*request);
             match calls
-                .release(&connection, &release, next, Some(proposed))
+                .release(
+                    &connection,
+                    (&release.key, release.hold),
+                    next,
+                    Some(proposed),
+                )
                 .await
             {
                 Err(error) => unheard(error),
@@ -190,7 +194,6 @@ async fn settle(
 pub(super) struct Claim {
     pub(super) key: Key,
     pub(super) hold: HoldId,
-    pub(super) mode: Mode,
     pub(super) ttl: Ttl,
 }
 
@@ -199,7 +202,6 @@ impl Claim {
         Self {
             key: request.key.clone(),
             hold: request.hold,
-            mode: request.mode,
             ttl: request.ttl,
         }
     }
@@ -220,7 +222,7 @@ pub(super) async fn agree(
             async move {
                 let raised = async {
                     let connection = nodes.node(index).connection().await?;
-                    let hold = (&claim.key, claim.hold, claim.mode);
+                    let hold = (&claim.key, claim.hold);
                     nodes.calls.raise(&connection, hold, wanted).await
                 };
                 (index, raised.await)
@@ -336,7 +338,7 @@ async fn take_back(nodes: &Nodes, index: usize, request: &AcquireRequest) -> boo
     let node = nodes.node(index);
     let taken = async {
         let connection = node.connection().await?;
-        nodes.calls.take_back_quietly(&connection, request).await
+        nodes.calls.take_back(&connection, request).await
     };
     let is_taken = matches!(timeout(STALLED_AFTER, taken).await, Ok(Ok(())));
     if is_taken {

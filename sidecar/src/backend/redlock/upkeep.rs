@@ -102,7 +102,6 @@ async fn number(
     let claim = Claim {
         key: request.key.clone(),
         hold: request.hold,
-        mode: request.mode,
         ttl: request.ttl,
     };
     let holding = numbered.into_iter().map(|(node, _)| node).collect();
@@ -181,7 +180,7 @@ async fn let_go(
     } else {
         let released = nodes
             .calls
-            .release(&connection, request, None, None)
+            .release(&connection, (&request.key, request.hold), None, None)
             .await?;
         Some(released.was_owner)
     };

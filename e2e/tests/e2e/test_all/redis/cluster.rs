@@ -106,6 +106,8 @@ async fn a_hold_survives_the_move_of_its_slot() {
     running.spawn(Arc::clone(&b).run(Arc::new(EventSender(sender))));
     let hold = attempt();
     let granted = take(&a, &hold).await;
+    let (from, slot) = set.owner(LOCK);
+    let to = (from + 1) % 3;
     let waiting = AcquireRequest {
         place: Some(Place {
             age: Duration::ZERO,
@@ -117,9 +119,10 @@ async fn a_hold_survives_the_move_of_its_slot() {
     let answer = Backend::acquire(&*b, &waiting).await.unwrap();
     assert!(matches!(answer, Acquired::Busy(_)), "{answer:?}");
 
-    let (from, slot) = set.owner(LOCK);
-    let to = (from + 1) % 3;
     set.begin_move(slot, from, to);
+    // The head moves first, so that neither node has both names.
+    let port = set.primaries()[to].port().to_string();
+    let _: String = set.primaries()[from].run(&["MIGRATE", "127.0.0.1", &port, LOCK, "0", "5000"]);
     let mut renewing = JoinSet::new();
     renewing.spawn({
         let (a, renewal) = (Arc::clone(&a), renewal(&hold, granted));
@@ -144,6 +147,30 @@ async fn a_hold_survives_the_move_of_its_slot() {
     a.release(&release(&hold, granted)).await.unwrap();
     turn(&mut events).await;
     assert!(take(&b, &waiting).await.token > granted.token);
+}
+
+/// A node that moves a slot refuses commands for names that it does not have, also in the middle of a script.
+#[tokio::test]
+async fn the_last_waiter_is_served_while_its_slot_moves() {
+    let set = RedisClusterSet::start(Duration::from_mins(1));
+    let backend = cluster(set.nodes());
+    let hold = attempt();
+    let granted = take(&backend, &hold).await;
+    let waiting = AcquireRequest {
+        place: Some(Place {
+            age: Duration::ZERO,
+            keep: Duration::from_mins(1),
+            request: 0,
+        }),
+        ..attempt()
+    };
+    Backend::acquire(&*backend, &waiting).await.unwrap();
+    let (from, slot) = set.owner(LOCK);
+    set.begin_move(slot, from, (from + 1) % 3);
+    let released = backend.release(&release(&hold, granted)).await;
+    assert!(released.unwrap().was_owner);
+    set.end_move(slot, from, (from + 1) % 3);
+    assert_eq!(backend.inspect(&hold.key).await.unwrap().holders.len(), 1);
 }
 
 #[tokio::test]

@@ -61,8 +61,8 @@ async fn a_thousand_renewals_are_a_few_commands() {
     let first = Backend::renew(&*a, &renewal(&holds[0], granted[0])).await;
     assert!(matches!(first, Ok(Renewed::Extended { .. })));
     a.release(&release(&holds[7], granted[7])).await.unwrap();
-    let names: Vec<String> = server.run(&["KEYS", "pawl:{*held/8}:m"]);
-    let _: String = server.run(&["SET", &names[0], "not a hash"]);
+    let names: Vec<String> = server.run(&["KEYS", "pawl:{*held/8}"]);
+    let _: String = server.run(&["SET", &names[0], "not a head"]);
     let _: String = server.run(&["CONFIG", "RESETSTAT"]);
     let renewals = holds.iter().zip(&granted).map(|(hold, granted)| {
         let (a, renewal) = (&a, renewal(hold, *granted));
@@ -73,7 +73,7 @@ async fn a_thousand_renewals_are_a_few_commands() {
     assert_eq!(commands(&server), 9);
     for (n, renewed) in renewed.into_iter().enumerate() {
         match (n, renewed) {
-            (8, Err(error)) => assert!(error.to_string().contains("WRONGTYPE"), "{error}"),
+            (8, Err(error)) => assert!(error.to_string().contains("unknown format"), "{error}"),
             (7, Ok(Renewed::NotOwner)) | (_, Ok(Renewed::Extended { .. })) => {}
             (_, renewed) => panic!("hold {n}: {renewed:?}"),
         }

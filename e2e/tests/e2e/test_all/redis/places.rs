@@ -11,8 +11,7 @@ use tokio::time::{Instant, sleep};
 
 use super::bench::{PATIENCE, attempt, backend, refused, release, server, take};
 
-const QUEUE: &str = "pawl:{faults/redis|key/a}:q";
-const META: &str = "pawl:{faults/redis|key/a}:m";
+const ENTRIES: &str = "pawl:{faults/redis|key/a}:e";
 
 fn with_place(keep: Duration) -> AcquireRequest {
     AcquireRequest {
@@ -25,12 +24,12 @@ fn with_place(keep: Duration) -> AcquireRequest {
     }
 }
 
-fn places(server: &RedisServer) -> usize {
-    let fields: Vec<String> = server.run(&["HKEYS", META]);
-    fields.iter().filter(|name| name.starts_with('w')).count()
+/// The members that put the places in order.
+fn places(server: &RedisServer) -> Vec<String> {
+    server.run(&["ZRANGE", ENTRIES, "(q", "(r", "BYLEX"])
 }
 
-/// An unused place expires even if no other call for the key arrives. Its details are deleted with the next place.
+/// An unused place expires even if no other call for the key arrives, and leaves nothing behind.
 #[tokio::test]
 async fn an_abandoned_place_expires() {
     let server = server(&[]);
@@ -40,7 +39,7 @@ async fn an_abandoned_place_expires() {
     refused(&b, &with_place(Duration::from_millis(600))).await;
     refused(&b, &with_place(Duration::from_millis(100))).await;
     let start = Instant::now();
-    while server.run::<bool>(&["EXISTS", QUEUE]) {
+    while server.run::<bool>(&["EXISTS", ENTRIES]) {
         assert!(start.elapsed() < PATIENCE, "the queue stays");
         sleep(Duration::from_millis(10)).await;
     }
@@ -48,9 +47,8 @@ async fn an_abandoned_place_expires() {
         start.elapsed() > Duration::from_millis(300),
         "it went early"
     );
-    assert_eq!(places(&server), 2);
     refused(&b, &with_place(PATIENCE)).await;
-    assert_eq!(places(&server), 1);
+    assert_eq!(places(&server).len(), 1);
     a.release(&release(&hold, granted)).await.unwrap();
 }
 
@@ -66,8 +64,8 @@ async fn a_release_grants_the_key_to_a_waiter_that_is_connected() {
         let granted = take(&a, &hold).await;
         let waiting = with_place(Duration::from_secs(1));
         refused(&b, &waiting).await;
-        let channel: Vec<String> = server.run(&["HMGET", META, &format!("w{}", waiting.hold)]);
-        let channel = format!("pawl:ch:{}", &channel[0][1..17]);
+        let place = places(&server).pop().unwrap();
+        let channel = format!("pawl:ch:{}", place.rsplit(' ').nth(1).unwrap());
         let b = is_connected.then_some(b);
         let start = Instant::now();
         while is_connected

@@ -6,14 +6,13 @@ use pawl_e2e::server::redis::RedisServer;
 use pawl_sidecar::backend::redis::scripts::{
     ABANDON, ACQUIRE, FENCE, INSPECT, PROBE, RAISE, RELEASE, RENEW, Script, TAKE_BACK,
 };
-use redis::Value;
 
 use super::bench::server;
 
 /// How far a time in an answer may be from the expected one, in milliseconds.
 const TOLERANCE: i64 = 5_000;
 
-const LOCK: [&str; 5] = ["", ":m", ":s", ":q", ":x"];
+const LOCK: [&str; 2] = ["", ":e"];
 
 /// The scripts by the names that the table uses, each with the suffixes of its keys.
 fn script(name: &str) -> (&'static LazyLock<Script>, &'static [&'static str]) {
@@ -24,148 +23,134 @@ fn script(name: &str) -> (&'static LazyLock<Script>, &'static [&'static str]) {
         "abandon" => (&ABANDON, &LOCK),
         "take_back" => (&TAKE_BACK, &LOCK),
         "raise" => (&RAISE, &LOCK),
-        "inspect" => (&INSPECT, &LOCK[..4]),
+        "inspect" => (&INSPECT, &LOCK),
         "fence" => (&FENCE, &[":f"]),
-        "probe" => (&PROBE, &["", ":m", ":s", ":q", ":x", ":f"]),
+        "probe" => (&PROBE, &LOCK),
         other => panic!("there is no script {other}"),
     }
 }
 
-/// One call: `SCRIPT ARGUMENTS = ANSWER`. The table writes
-/// - `c1` and `c2` for the channels of two sidecars, `keep` for how long the server remembers a key,
+/// One call: `SCRIPT ARGUMENTS = ANSWER`, without the first argument, which is always the same. The table writes
+/// - `,` for a blank within an argument, and `/` for the end of a line of the answer,
 /// - `@` for the server's clock in milliseconds, also with an offset as in `@+60000`,
-/// - `~N` for a time that may differ from N by [`TOLERANCE`], and `-` for an absent value.
+/// - `~N` for a time that may differ from N by [`TOLERANCE`].
 ///
-/// An attempt is `ID MODE TTL ORDER AGE KEEP DELAY OWNER`.
+/// An attempt is `IDLE,MODE,TTL,ID,CHANNEL,OWNER ORDER,DELAY[,AGE,KEEP,REQUEST] [PROPOSED]`.
 const CASES: &[(&str, &[&str])] = &[
     (
         "an exclusive hold",
         &[
-            "acquire c1 keep aa x 60000 f -1 0 0 me 0 = [ 1 @ - -1 ]",
-            "acquire c1 keep aa x 60000 f -1 0 0 me 0 = [ 1 @ - -1 ]",
-            "acquire c2 keep bb x 60000 f -1 0 0 you 0 = [ 0 0 ~60000 x @ ~0 ~60000 me 0 ]",
-            "inspect = [ 0 [ x @ ~0 ~60000 me 0 ] ]",
-            "release c2 keep bb x = [ 0 - ]",
-            "release c1 keep aa x = [ 1 - ]",
-            "release c1 keep aa x = [ 0 - ]",
-            "inspect = [ 0 ]",
+            "acquire 0,x,60000,aa,c1,me fifo,0 = granted @ 0",
+            "acquire 0,x,60000,aa,c1,me fifo,0 = granted @ 0",
+            "acquire 0,x,60000,bb,c2,you fifo,0 = busy 0 ~60000 x @ ~0 ~60000 0 me",
+            "inspect = 0 / x @ ~0 ~60000 0 me",
+            "release bb = 0",
+            "release aa = 1",
+            "release aa = 0",
+            "inspect = 0",
         ],
     ),
     (
         "shared holds",
         &[
-            "acquire c1 keep aa s 60000 f -1 0 0 me 0 = [ 1 @ - -1 ]",
-            "acquire c2 keep bb s 30000 f -1 0 0 you 0 = [ 1 @ - -1 ]",
-            "acquire c2 keep cc x 60000 f -1 0 0 you 0 = [ 0 0 ~60000 s @ ~0 ~30000 you ]",
-            "release c1 keep aa s = [ 1 - ]",
-            "acquire c2 keep cc x 60000 f -1 0 0 you 0 = [ 0 0 ~30000 s @ ~0 ~30000 you ]",
-            "release c2 keep bb s = [ 1 - ]",
-            "acquire c2 keep cc x 60000 f -1 0 0 you 0 = [ 1 @ - -1 ]",
+            "acquire 0,s,60000,aa,c1,me fifo,0 = granted @ 0",
+            "acquire 0,s,30000,bb,c2,you fifo,0 = granted @ @",
+            "acquire 0,x,60000,cc,c2,you fifo,0 = busy 0 ~60000 s @ ~0 ~30000 0 you",
+            "release aa = 1",
+            "acquire 0,x,60000,cc,c2,you fifo,0 = busy 0 ~30000 s @ ~0 ~30000 0 you",
+            "release bb = 1",
+            "acquire 0,x,60000,cc,c2,you fifo,0 = granted @ @",
         ],
     ),
     (
         "the queue",
         &[
-            "acquire c1 keep aa x 60000 f -1 0 0 me 0 = [ 1 @ - -1 ]",
-            "acquire c2 keep bb x 60000 f 0 60000 0 you 0 = [ 0 0 ~60000 x @ ~0 ~60000 me 0 ]",
+            "acquire 0,x,60000,aa,c1,me fifo,0 = granted @ 0",
+            "acquire 0,x,60000,bb,c2,you fifo,0,0,60000,0 = busy 0 ~60000 x @ ~0 ~60000 0 me",
             // It arrived earlier, so it is first.
-            "acquire c2 keep cc x 60000 f 20000 60000 0 them 0 = [ 0 0 ~60000 x @ ~0 ~60000 me 0 ]",
-            "renew c1 keep aa x 60000 me = [ [ 1 x ~20000 -1 ] ]",
-            "release c1 keep aa x dd x 60000 f -1 0 0 me 0 = [ 1 [ 0 2 ~60000 - ] ]",
-            "acquire c2 keep bb x 60000 f 0 60000 0 you 0 = [ 0 1 ~60000 - ]",
-            "acquire c2 keep cc x 60000 f 20000 60000 0 them 0 = [ 1 @ x ~0 ]",
-            "inspect = [ 1 [ x @ ~0 ~60000 them 0 ] ]",
+            "acquire 0,x,60000,cc,c2,them fifo,0,20000,60000,0 = busy 0 ~60000 x @ ~0 ~60000 0 me",
+            "renew x,60000,aa,c1,me = extended 0 x ~20000",
+            "release aa 0,x,60000,dd,c1,me fifo,0 = 1 busy 2 ~60000",
+            "acquire 0,x,60000,bb,c2,you fifo,0,0,60000,0 = busy 1 ~60000",
+            "acquire 0,x,60000,cc,c2,them fifo,0,20000,60000,0 = granted @ @ x ~0",
+            "inspect = 1 / x @ ~0 ~60000 0 them",
         ],
     ),
     (
         "a release with the next attempt",
         &[
-            "acquire c1 keep aa x 60000 f -1 0 0 me 0 = [ 1 @ - -1 ]",
-            "release c1 keep aa x bb x 60000 f -1 0 0 me 0 = [ 1 [ 1 @ - -1 ] ]",
-            "release c1 keep bb x = [ 1 - ]",
+            "acquire 0,x,60000,aa,c1,me fifo,0 = granted @ 0",
+            "release aa 0,x,60000,bb,c1,me fifo,0 = 1 granted @ @",
+            "release bb = 1",
         ],
     ),
     (
         "a renewal",
         &[
-            "renew c1 keep aa x 60000 me = [ [ 0 ] ]",
-            "acquire c1 keep aa x 10000 f -1 0 0 me 0 = [ 1 @ - -1 ]",
-            "renew c1 keep aa x 60000 me = [ [ 1 - -1 -1 ] ]",
-            "inspect = [ 0 [ x @ ~0 ~60000 me 0 ] ]",
-            "renew c1 keep aa x 60000 me clock = [ [ 1 - -1 @ ] ]",
+            "renew x,60000,aa,c1,me = ended",
+            "acquire 0,x,10000,aa,c1,me fifo,0 = granted @ 0",
+            "renew x,60000,aa,c1,me = extended 0",
+            "inspect = 0 / x @ ~0 ~60000 0 me",
+            "renew x,60000,aa,c1,next,owner = extended 0",
+            "inspect = 0 / x @ ~0 ~60000 0 next owner",
+            "renew clock,x,60000,aa,c1,me = extended @",
             // A proposal is bounded by a minute beside the server's clock.
-            "renew c1 keep aa x 60000 me 8000000000000 = [ [ 1 - -1 @+60000 ] ]",
+            "renew 8000000000000,x,60000,aa,c1,me = extended @+60000",
             // It never shortens a hold.
-            "renew c1 keep aa x 10000 me = [ [ 1 - -1 -1 ] ]",
-            "inspect = [ 0 [ x @+60000 ~0 ~60000 me 0 ] ]",
+            "renew x,10000,aa,c1,me = extended 0",
+            "inspect = 0 / x @+60000 ~0 ~60000 0 me",
         ],
     ),
     (
         "an abandoned attempt",
         &[
-            "acquire c1 keep aa x 60000 f -1 0 0 me 0 = [ 1 @ - -1 ]",
-            "abandon aa x 60000 = 1",
-            "inspect = [ 0 ]",
-            "acquire c1 keep aa x 60000 f -1 0 0 me 0 = [ 0 -1 -1 - ]",
-            "acquire c1 keep bb x 60000 f -1 0 0 me 0 = [ 1 @ - -1 ]",
+            "acquire 0,x,60000,aa,c1,me fifo,0 = granted @ 0",
+            "abandon aa 60000 = settled",
+            "inspect = 0",
+            "acquire 0,x,60000,aa,c1,me fifo,0 = busy",
+            "acquire 0,x,60000,bb,c1,me fifo,0 = granted @ @",
         ],
     ),
     (
         "a hold that may be idle",
         &[
-            "acquire c1 keep aa x 60000 F -1 0 0 me 0 = [ 1 @ - -1 ]",
-            "acquire c2 keep bb x 60000 f -1 0 0 you 0 = [ 0 0 ~60000 x @ ~0 ~60000 me 1 ]",
-            "inspect = [ 0 [ x @ ~0 ~60000 me 1 ] ]",
+            "acquire 1,x,60000,aa,c1,me fifo,0 = granted @ 0",
+            "acquire 0,x,60000,bb,c2,you fifo,0 = busy 0 ~60000 x @ ~0 ~60000 1 me",
+            "inspect = 0 / x @ ~0 ~60000 1 me",
         ],
     ),
     (
         "a grant without a majority",
         &[
-            "acquire c1 keep aa x 60000 a -1 0 0 me 0 @ = [ 1 @ - -1 ]",
-            "take_back aa x = 1",
-            "take_back aa x = 0",
-            "acquire c1 keep aa x 60000 a -1 0 0 me 0 @+1000 = [ 1 @+1000 - -1 ]",
+            "acquire 0,x,60000,aa,c1,me any,0 @ = granted @ 0",
+            "take_back aa = 1",
+            "take_back aa = 0",
+            "acquire 0,x,60000,aa,c1,me any,0 @+20000 = granted @+20000 @",
         ],
     ),
     (
         "a larger token",
         &[
-            "raise c1 keep aa x 7000000000000 = 0",
-            "acquire c1 keep aa x 60000 a -1 0 0 me 0 = [ 1 @ - -1 ]",
-            "raise c1 keep aa x 7000000000000 = 7000000000000",
-            "raise c1 keep aa x 7000000000000 = 7000000000000",
+            "raise aa 7000000000000 = 0",
+            "acquire 0,x,60000,aa,c1,me any,0 = granted @ 0",
+            "raise aa 7000000000000 = 7000000000000",
+            "raise aa 7000000000000 = 7000000000000",
             // Another hold may have the smaller number.
-            "raise c1 keep aa x 6000000000000 = 7000000000001",
+            "raise aa 6000000000000 = 7000000000001",
         ],
     ),
     (
         "fencing",
         &[
-            "fence 5 60000 = 0",
-            "fence 4 60000 = 5",
-            "fence 5 60000 = 0",
-            "fence 6 60000 = 0",
-            "fence 5 60000 = 6",
+            "fence 5 = 0",
+            "fence 4 = 5",
+            "fence 5 = 0",
+            "fence 6 = 0",
+            "fence 5 = 6",
         ],
     ),
-    ("the probe", &["probe c1 = [ @ 1 ]"]),
+    ("the probe", &["probe c1 = @ 1"]),
 ];
-
-/// The words of an answer, as the table writes it.
-fn words(value: &Value) -> Vec<String> {
-    match value {
-        Value::Nil => vec!["-".to_owned()],
-        Value::Int(number) => vec![number.to_string()],
-        Value::BulkString(text) => vec![String::from_utf8(text.clone()).unwrap()],
-        Value::Array(items) => {
-            let mut all = vec!["[".to_owned()];
-            all.extend(items.iter().flat_map(words));
-            all.push("]".to_owned());
-            all
-        }
-        other => vec![format!("{other:?}")],
-    }
-}
 
 /// The time that `@` or `@+OFFSET` stands for.
 fn instant(word: &str, now: i64) -> Option<i64> {
@@ -213,14 +198,13 @@ fn each_script_answers_as_its_comment_says() {
                     .iter()
                     .map(|suffix| format!("pawl:{{table|{number}}}{suffix}")),
             );
-            command.extend(given.map(|word| match word {
-                "c1" => "c000000000000001".to_owned(),
-                "c2" => "c000000000000002".to_owned(),
-                "keep" => "86400000".to_owned(),
-                _ => instant(word, now).map_or(word.to_owned(), |time| time.to_string()),
+            command.push("86400000".to_owned());
+            command.extend(given.map(|word| {
+                instant(word, now).map_or(word.replace(',', " "), |time| time.to_string())
             }));
             let command: Vec<&str> = command.iter().map(String::as_str).collect();
-            let said = words(&server.run(&command));
+            let said = server.run::<String>(&command).replace('\n', " / ");
+            let said: Vec<&str> = said.split(' ').collect();
             let expected: Vec<&str> = answer.split(' ').collect();
             let is_same = said.len() == expected.len()
                 && expected

@@ -33,7 +33,7 @@ async fn a_unix_socket_serves() {
     assert!(error.to_string().contains("redis.sock.missing"), "{error}");
 }
 
-/// The policy's `keepTokens` sets the expiry of a key's metadata.
+/// The policy's `keepTokens` sets the expiry of a key's head.
 #[tokio::test]
 async fn a_policy_says_how_long_tokens_are_kept() {
     let folder = TempDir::new().unwrap();
@@ -47,7 +47,7 @@ async fn a_policy_says_how_long_tokens_are_kept() {
     let sidecar = Sidecar::start(&spec).await;
     let mut connection = sidecar.connect().await.unwrap();
     connection.acquire(&Sidecar::lock("k"), "{}").await.unwrap();
-    let left: u64 = server.run(&["PTTL", "pawl:{e2e/test|k}:m"]);
+    let left: u64 = server.run(&["PTTL", "pawl:{e2e/test|k}"]);
     let left = Duration::from_millis(left);
     assert!(left > 2 * HOUR && left <= 3 * HOUR, "{left:?}");
 }
@@ -65,7 +65,7 @@ async fn the_shortest_memory_outlasts_a_hold() {
     };
     take(&backend(server.url()), &shared(Ttl::MAX)).await;
     take(&configured(config), &shared(Ttl::MIN)).await;
-    for suffix in [":s", ":m"] {
+    for suffix in ["", ":e"] {
         let name = format!("pawl:{{faults/redis|key/a}}{suffix}");
         let left: u64 = server.run(&["PTTL", &name]);
         let left = Duration::from_millis(left);

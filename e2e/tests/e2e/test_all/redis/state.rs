@@ -104,7 +104,7 @@ async fn an_acquire_that_arrives_after_its_abandonment_takes_nothing() {
     let seen = b.inspect(&key()).await.unwrap();
     assert!(seen.holders.is_empty() && seen.waiters == 0, "{seen:?}");
     take(&b, &attempt()).await;
-    let left: i64 = server.run(&["PTTL", "pawl:{faults/redis|key/a}:x"]);
+    let left: i64 = server.run(&["PTTL", "pawl:{faults/redis|key/a}:e"]);
     assert!((100_000..=120_000).contains(&left), "{left}");
 }
 
@@ -205,7 +205,8 @@ async fn a_clock_that_jumps_ends_holds_early_and_tokens_climb() {
         renew(&a, &second, granted_second).await,
         Renewed::Extended { .. }
     ));
-    let left: i64 = server.run(&["PTTL", "pawl:{faults/redis|key/a}"]);
+    let left = a.inspect(&key()).await.unwrap().holders[0].expires_in;
+    let left = left.unwrap().as_millis();
     assert!((25_000..=30_000).contains(&left), "{left}");
     assert!(
         a.release(&release(&second, granted_second))
@@ -253,13 +254,7 @@ async fn everything_expires() {
         assert!(left > 0, "{name} has no expiry");
     }
     let start = Instant::now();
-    while server.run::<i64>(&[
-        "EXISTS",
-        "pawl:{faults/redis|key/a}:m",
-        "pawl:{faults/redis|key/a}:q",
-        "pawl:{faults/redis|key/a}:s",
-    ]) > 0
-    {
+    while server.run::<bool>(&["EXISTS", "pawl:{faults/redis|key/a}"]) {
         assert!(start.elapsed() < Duration::from_secs(8), "it stays");
         sleep(Duration::from_millis(50)).await;
     }

@@ -12,7 +12,7 @@ use pawl_sidecar::backend::{
 
 use tokio::time::{Instant, sleep};
 
-use crate::test_all::redlock::{PATIENCE, attempt, backend, let_go, name, take};
+use crate::test_all::redlock::{PATIENCE, attempt, backend, let_go, name, set_token, take};
 
 const YEAR: Duration = Duration::from_hours(365 * 24);
 /// The accepted deviation of a caller's clock, and the duration of the test.
@@ -68,16 +68,15 @@ async fn numbers_ahead_of_the_clock_are_remembered_for_longer() {
     let a = backend(nodes.urls(), Duration::from_millis(100)).await;
     let hour = Duration::from_hours(1);
     let ahead = now() + u64::try_from(hour.as_millis()).unwrap();
-    let meta = format!("{}:m", name());
     for node in nodes.iter() {
-        let _: i64 = node.run(&["HSET", &meta, "t", &ahead.to_string()]);
+        set_token(node, ahead);
     }
     let remembered = async |after: &str| {
         for node in nodes.iter() {
             // A majority has answered. The other node may not have the write yet.
             let start = Instant::now();
             let left = loop {
-                let left: i64 = node.run(&["PTTL", &meta]);
+                let left: i64 = node.run(&["PTTL", &name()]);
                 if let Ok(left) = u64::try_from(left) {
                     break Duration::from_millis(left);
                 }

@@ -1,6 +1,8 @@
 //! A script with its keys and arguments.
 
-use redis::{Cmd, ToRedisArgs};
+use std::fmt::Display;
+
+use redis::{Cmd, RedisWrite as _};
 
 use crate::backend::redis::scripts::Script;
 
@@ -12,10 +14,10 @@ pub struct Invocation {
 }
 
 impl Invocation {
-    /// Creates an invocation with `keys` keys. `arguments` is their expected number, to allocate once.
-    pub fn new(script: &'static Script, keys: usize, arguments: usize) -> Self {
-        let count = keys + arguments + 3;
-        let mut by_hash = Cmd::with_capacity(count, 64 + count * 40);
+    /// Creates an invocation with `keys` keys.
+    pub fn new(script: &'static Script, keys: usize) -> Self {
+        // Usual keys and arguments fit, so that the command is allocated once.
+        let mut by_hash = Cmd::with_capacity(8 + 2 * keys, 128 + 128 * keys);
         by_hash.arg("EVALSHA").arg(script.hash()).arg(keys);
         Self {
             script,
@@ -24,9 +26,9 @@ impl Invocation {
         }
     }
 
-    /// Adds a key or an argument.
-    pub fn arg(&mut self, arg: impl ToRedisArgs) -> &mut Self {
-        self.by_hash.arg(arg);
+    /// Adds a key or an argument. It is formatted straight into the command.
+    pub fn arg(&mut self, arg: impl Display) -> &mut Self {
+        self.by_hash.write_arg_fmt(arg);
         self
     }
 
@@ -58,7 +60,7 @@ mod tests {
 
     #[test]
     fn both_commands_have_the_same_keys_and_arguments() {
-        let mut invocation = Invocation::new(&SCRIPT, 2, 1);
+        let mut invocation = Invocation::new(&SCRIPT, 2);
         invocation.arg("one").arg("two").arg(3);
         let words = |cmd: &Cmd| String::from_utf8(cmd.get_packed_command()).unwrap();
         let by_hash = words(invocation.by_hash());

@@ -1,14 +1,11 @@
 
--- ARGV: id, mode, lifetime of the tombstone. Returns 1: no late call of this id can take effect any more.
-local id, mode, lifetime = ARGV[1], ARGV[2], ARGV[3]
-local till = now + lifetime
-call('ZREMRANGEBYSCORE', TOMBS, '-inf', now)
-call('ZADD', TOMBS, till, id)
-if call('PEXPIRETIME', TOMBS) < till then call('PEXPIREAT', TOMBS, till) end
-local held = let_go(id, mode)
-local waited = drop_place(id)
-if (held or waited) and call('EXISTS', QUEUE) == 1 then
-  load()
-  wake(nil)
-end
-return 1
+-- ARGV: remember, id, the lifetime of the tombstone. Returns "settled": no late call of this id can take effect any more.
+load(call('GET', HEAD))
+local own = find(ARGV[2])
+if own then drop(own) end
+-- Each call removes more expired tombstones than it adds, and none blocks the server for long.
+first(TOMBSTONE, nil, 1)
+put(parse(now + ARGV[3] .. ' 0 - 0 x 0 ' .. ARGV[2] .. ' 0 -', TOMBSTONE))
+if own and own.kind ~= TOMBSTONE then wake() end
+save()
+return 'settled'

@@ -1,17 +1,15 @@
 
--- ARGV: channel, remember, id, mode, and optionally the next attempt.
--- Returns {whether the hold existed, the answer to the next attempt or false}.
-local id, mode, next_id = ARGV[3], ARGV[4], ARGV[5]
-local was_owner = let_go(id, mode)
-local next_answer, asking = false, nil
-if next_id then
-  local a = attempt(5)
-  next_answer, asking = acquire(a), a.id
-  if next_answer.err then return next_answer end
-elseif call('EXISTS', QUEUE) == 1 then
-  -- At a node of a quorum the attempt may only have waited.
-  drop_place(id)
-  if was_owner then load() end
-end
-if state then wake(asking) end
-return { was_owner and 1 or 0, next_answer }
+-- ARGV: remember, id, and optionally the arguments of acquire() for the next attempt.
+-- Returns 1 if the hold existed and 0 otherwise, and then the answer to the next attempt.
+load(found)
+local own, answer, asking = find(ARGV[2]), nil, nil
+-- An exclusive hold can be released after its expiry, until the next grant: its holder has finished, so no lock delay is needed.
+local is_late = lost and lost.mode == 'x' and lost.id == ARGV[2]
+local was_owner = is_late or (own and own.kind == HOLD)
+if is_late then drop(lost) end
+-- At a node of a quorum the attempt may only have waited.
+if own and own.kind ~= TOMBSTONE then drop(own) end
+if ARGV[3] then answer, asking = acquire(unpack(ARGV, 3)) end
+if was_owner or answer then wake(asking) end
+save()
+return (was_owner and '1' or '0') .. (answer and ' ' .. answer or '')

@@ -1,11 +1,10 @@
--- The common case, as in acquire_free.lua: an exclusive hold without waiters ends, without a next attempt.
-do
-  local lock, meta, queue = KEYS[1], KEYS[2], KEYS[4]
-  local id, mode, next_id = ARGV[3], ARGV[4], ARGV[5]
-  if mode == 'x' and not next_id and redis.call('EXISTS', queue) == 0 and redis.call('GET', lock) == id then
-    redis.call('DEL', lock)
-    redis.call('HDEL', meta, 'x')
-    return { 1, false }
+-- The common case, as in acquire_free.lua: an exclusive hold without waiters ends, without a next attempt. It needs no clock.
+local found = redis.call('GET', KEYS[1])
+if found and not ARGV[3] then
+  local free, id = string.match(found, '^(pawl1 %d+ %d+ %-) %d+ %d+ %- . x %d+ (%x+)')
+  if id == ARGV[2] then
+    redis.call('SET', KEYS[1], free, 'KEEPTTL')
+    return '1'
   end
 end
 

@@ -1,5 +1,8 @@
 
--- ARGV: id, mode. Undoes a grant that has no majority: without a tombstone, because the attempt may be repeated, and without a
--- hint, because the callers that split the vote would try again at the same time.
-local id, mode = ARGV[1], ARGV[2]
-return let_go(id, mode) and 1 or 0
+-- ARGV: remember, id. Undoes a grant that has no majority: without a tombstone, because the attempt may be repeated, and without
+-- a hint, because the callers that split the vote would try again at the same time. Returns as release.lua does.
+load(call('GET', HEAD))
+local hold = find_hold(ARGV[2])
+if hold then drop(hold) end
+save()
+return hold and '1' or '0'
