@@ -108,6 +108,8 @@ impl Timed {
 pub(super) struct Verdict {
     pub(super) error: Option<Refused>,
     token: Option<u64>,
+    /// The token before it; 0 if there was none.
+    before: Option<u64>,
     pub(super) pulse: Option<Pulse>,
     /// Whether the oldest waiter wants a shared hold, and its age in milliseconds.
     wanted: Option<(bool, u64)>,
@@ -149,6 +151,7 @@ impl Verdict {
             (Some(_), _) => return Err(Failure::Late),
             (None, Some(token)) => Acquired::Granted(Granted {
                 token,
+                previous: self.before.and_then(|token| BackendToken::try_new(token).ok()),
                 session,
                 valid_for: None,
                 wanted: self.wanted(),
