@@ -51,7 +51,9 @@
 use std::{sync::Arc, time::Duration};
 
 pub use action::{Action, Call, Confirmation, LeaseChange, Refusal, RenewRefusal};
-pub use event::{Acquire, Answer, Backoff, CallId, Event, Farewell, RenewId, Terms, WaiterId};
+pub use event::{
+    Backoff, CallAnswer, CallId, Event, Farewell, NewWaiter, RenewId, Terms, WaiterId,
+};
 use jitter::Jitter;
 use leases::Leases;
 use phase::{Hold, Phase, Remote};
@@ -195,7 +197,7 @@ impl Slot {
             }
             Event::Release { lease, confirm } => self.release_lease(now, lease, confirm, actions),
             Event::Revoke { lease, reason } => self.revoke(now, lease, reason, actions),
-            Event::Answer { call, answer } => {
+            Event::CallAnswer { call, answer } => {
                 if let Some(called) = self.answered(now, call, answer, actions) {
                     self.refuse_answered(now, called, actions);
                 }

@@ -110,7 +110,7 @@ enum Action {
     Drain,
     /// The request with this index arrives at the server.
     Arrive(usize),
-    Answer,
+    CallAnswer,
     Take,
     Tick,
     /// A tick while the process is suspended.
@@ -174,7 +174,7 @@ impl State {
             let was_done = self.answer.take().is_some();
             self.seen.lost_release |= was_done && matches!(call.verb, Verb::Release(_));
             let answer = call.timeout_answer(flaw);
-            self.send(Event::Answer {
+            self.send(Event::CallAnswer {
                 call: CallId(call.call),
                 answer,
             });
@@ -247,7 +247,7 @@ impl Model for Drain {
         }
         actions.extend((0..state.requests.len()).map(Action::Arrive));
         if state.answer.is_some() {
-            actions.push(Action::Answer);
+            actions.push(Action::CallAnswer);
         }
         if state.server.held.is_none() && !state.has_taken {
             actions.push(Action::Take);
@@ -273,10 +273,10 @@ impl Model for Drain {
                 state.send(Event::Shutdown(Farewell::Release));
             }
             Action::Arrive(index) => state.arrive(self.flaw, index),
-            Action::Answer => {
+            Action::CallAnswer => {
                 let call = CallId(state.waits_for.take()?.call);
                 let answer = state.answer.take()?.answer();
-                state.send(Event::Answer { call, answer });
+                state.send(Event::CallAnswer { call, answer });
             }
             Action::Take => {
                 state.has_taken = true;

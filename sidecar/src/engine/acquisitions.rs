@@ -5,7 +5,7 @@ use std::{collections::HashMap, rc::Rc, task::Waker, time::Duration};
 use pawl_lock::{
     Instant, Key, Owner, Ttl,
     lease::{Mode, Renew},
-    slot::{Acquire, WaiterId},
+    slot::{NewWaiter, WaiterId},
 };
 
 use super::{EngineError, Granted, arena::Id, leases::Part, service::Service, tally::WaiterCount};
@@ -51,8 +51,8 @@ pub(super) enum Progress {
 
 impl Acquisition {
     /// The request to its slot.
-    pub(super) fn request(&self) -> Acquire {
-        Acquire {
+    pub(super) fn request(&self) -> NewWaiter {
+        NewWaiter {
             waiter: self.waiter,
             mode: self.mode,
             ttl: self.ttl,

@@ -14,7 +14,7 @@ use pawl_kit::clock::Clock;
 use pawl_lock::{
     Backend, BackendError, Instant,
     backend::Renewed,
-    slot::{Answer, Call, CallId},
+    slot::{Call, CallAnswer, CallId},
 };
 
 use super::{LeaseId, arena::Id, mailbox::Bell, service::Service};
@@ -89,14 +89,14 @@ impl Calls {
 /// Resolves to the lease when its process exits, or to `None` if the lease ended first.
 pub(super) type BoundFuture = LocalBoxFuture<'static, Option<LeaseId>>;
 
-/// A call whose result becomes a slot's [`pawl_lock::slot::Event::Answer`].
+/// A call whose result becomes a slot's [`pawl_lock::slot::Event::CallAnswer`].
 pub(super) type CallFuture = Pin<Box<dyn Future<Output = Answered>>>;
 
 /// A finished call.
 pub(super) struct Answered {
     pub(super) slot: Id,
     pub(super) call: CallId,
-    pub(super) answer: Answer,
+    pub(super) answer: CallAnswer,
     service: Rc<Service>,
     operation: Operation,
     start: Instant,
@@ -129,21 +129,21 @@ pub(super) fn make(
     })
 }
 
-async fn ask(backend: &dyn Backend, call: &Call) -> Answer {
+async fn ask(backend: &dyn Backend, call: &Call) -> CallAnswer {
     match call {
-        Call::Acquire(request) => Answer::Acquire(backend.acquire(request).await),
-        Call::Renew(request) => Answer::Renew(backend.renew(request).await),
-        Call::Release(request) => Answer::Release(backend.release(request).await),
-        Call::Abandon(request) => Answer::Abandon(backend.abandon(request).await),
+        Call::Acquire(request) => CallAnswer::Acquire(backend.acquire(request).await),
+        Call::Renew(request) => CallAnswer::Renew(backend.renew(request).await),
+        Call::Release(request) => CallAnswer::Release(backend.release(request).await),
+        Call::Abandon(request) => CallAnswer::Abandon(backend.abandon(request).await),
     }
 }
 
-fn timed_out(call: &Call) -> Answer {
+fn timed_out(call: &Call) -> CallAnswer {
     match call {
-        Call::Acquire(_) => Answer::Acquire(Err(BackendError::timeout())),
-        Call::Renew(_) => Answer::Renew(Err(BackendError::timeout())),
-        Call::Release(_) => Answer::Release(Err(BackendError::timeout())),
-        Call::Abandon(_) => Answer::Abandon(Err(BackendError::timeout())),
+        Call::Acquire(_) => CallAnswer::Acquire(Err(BackendError::timeout())),
+        Call::Renew(_) => CallAnswer::Renew(Err(BackendError::timeout())),
+        Call::Release(_) => CallAnswer::Release(Err(BackendError::timeout())),
+        Call::Abandon(_) => CallAnswer::Abandon(Err(BackendError::timeout())),
     }
 }
 
@@ -161,19 +161,19 @@ impl Answered {
     /// each call.
     pub(super) fn count(&self, now: Instant) {
         let error = match &self.answer {
-            Answer::Acquire(Err(error))
-            | Answer::Renew(Err(error))
-            | Answer::Release(Err(error))
-            | Answer::Abandon(Err(error)) => Some(error.category()),
-            Answer::Acquire(Ok(_))
-            | Answer::Renew(Ok(_))
-            | Answer::Release(Ok(_))
-            | Answer::Abandon(Ok(_)) => None,
+            CallAnswer::Acquire(Err(error))
+            | CallAnswer::Renew(Err(error))
+            | CallAnswer::Release(Err(error))
+            | CallAnswer::Abandon(Err(error)) => Some(error.category()),
+            CallAnswer::Acquire(Ok(_))
+            | CallAnswer::Renew(Ok(_))
+            | CallAnswer::Release(Ok(_))
+            | CallAnswer::Abandon(Ok(_)) => None,
         };
         let took = now.saturating_since(self.start);
         let metrics = &self.service.metrics;
         metrics.called(self.operation, took, error);
-        if let Answer::Renew(result) = &self.answer {
+        if let CallAnswer::Renew(result) = &self.answer {
             metrics.renewed(match result {
                 Ok(Renewed::Extended { .. }) => "extended",
                 Ok(Renewed::NotOwner) => "not_owner",

@@ -67,7 +67,7 @@ impl State {
         let Answered {
             slot, call, answer, ..
         } = answered;
-        self.slots.push(slot, Event::Answer { call, answer });
+        self.slots.push(slot, Event::CallAnswer { call, answer });
     }
 
     fn changed(&mut self, now: Instant, slot: Id, lease: LeaseRef, change: LeaseChange) {

@@ -12,7 +12,7 @@ use crate::{
 /// An action for the driver of a slot. Actions are carried out in the order in which they are appended.
 #[derive(Debug)]
 pub enum Action {
-    /// Call the backend and pass the [`super::Answer`] to the slot. At most one call of a slot is in flight.
+    /// Call the backend and pass the [`super::CallAnswer`] to the slot. At most one call of a slot is in flight.
     Call {
         /// The id to answer with.
         id: CallId,

@@ -6,9 +6,9 @@ use super::{
     Slot,
     action::{Action, Call, LeaseChange, RenewRefusal},
     confirm::Progress,
-    event::{Answer, CallId},
+    event::{CallAnswer, CallId},
     jitter::ABANDON,
-    phase::{Attempt, HAND_OVER, Hold, IDLE_LOOK, LOOK, MAX_IDLE_LOOK, Phase, Remote},
+    phase::{AttemptState, HAND_OVER, Hold, IDLE_LOOK, LOOK, MAX_IDLE_LOOK, Phase, Remote},
 };
 use crate::{
     backend::{
@@ -35,14 +35,14 @@ impl Slot {
         &mut self,
         now: Instant,
         is_yielding: bool,
-    ) -> Option<(Attempt, AcquireRequest)> {
+    ) -> Option<(AttemptState, AcquireRequest)> {
         if self.draining.is_some() {
             return None;
         }
         let id = self.ids.next_id();
         let first = self.queue.front()?;
         let placed = self.placed_waiter(now)?;
-        let attempt = Attempt {
+        let attempt = AttemptState {
             id,
             mode: first.mode,
             ttl: first.ttl,
@@ -66,7 +66,7 @@ impl Slot {
         Some((attempt, request))
     }
 
-    fn request(&mut self, now: Instant, attempt: &Attempt) -> AcquireRequest {
+    fn request(&mut self, now: Instant, attempt: &AttemptState) -> AcquireRequest {
         self.asked_at = now;
         let place = Place {
             age: now.saturating_since(attempt.arrived),
@@ -100,7 +100,7 @@ impl Slot {
     pub(super) fn ask_again(
         &mut self,
         now: Instant,
-        mut attempt: Attempt,
+        mut attempt: AttemptState,
         actions: &mut Vec<Action>,
     ) {
         if let (Some(first), Some(placed)) = (self.queue.front(), self.placed_waiter(now)) {
@@ -140,27 +140,27 @@ impl Slot {
         &mut self,
         now: Instant,
         call: CallId,
-        answer: Answer,
+        answer: CallAnswer,
         actions: &mut Vec<Action>,
     ) -> Option<Instant> {
         let (_, called) = self.call.take_if(|(id, _)| *id == call)?;
         let has_asked = match &answer {
-            Answer::Acquire(_) => true,
-            Answer::Release(released) => {
+            CallAnswer::Acquire(_) => true,
+            CallAnswer::Release(released) => {
                 matches!(released, Ok(Released { next: Some(_), .. }))
             }
-            Answer::Renew(_) | Answer::Abandon(_) => false,
+            CallAnswer::Renew(_) | CallAnswer::Abandon(_) => false,
         };
         let phase = std::mem::replace(&mut self.phase, Phase::Free { retry_at: None });
         // An answer that the phase no longer expects changes nothing: the hold ended while the call was in flight.
         self.phase = match (phase, answer) {
-            (Phase::Asking(attempt), Answer::Acquire(result)) => {
+            (Phase::Asking(attempt), CallAnswer::Acquire(result)) => {
                 self.acquired(now, attempt, result)
             }
-            (Phase::Holding(hold), Answer::Renew(result)) => {
+            (Phase::Holding(hold), CallAnswer::Renew(result)) => {
                 self.renewed(now, hold, called, result, actions)
             }
-            (Phase::Releasing { hold, next }, Answer::Release(result)) => {
+            (Phase::Releasing { hold, next }, CallAnswer::Release(result)) => {
                 self.released(now, hold, next, result)
             }
             (
@@ -171,7 +171,7 @@ impl Slot {
                     failures,
                     then,
                 },
-                Answer::Abandon(result),
+                CallAnswer::Abandon(result),
             ) => match result {
                 Ok(Abandoned::Settled) => {
                     self.last_error = None;
@@ -192,10 +192,10 @@ impl Slot {
     fn abandon_again(
         &mut self,
         now: Instant,
-        attempt: Attempt,
+        attempt: AttemptState,
         until: Instant,
         failures: u32,
-        then: Option<Attempt>,
+        then: Option<AttemptState>,
     ) -> Phase {
         let failures = failures.saturating_add(1);
         let ask_at = now.saturating_add(self.jitter.delay(ABANDON, failures));
@@ -209,7 +209,7 @@ impl Slot {
     }
 
     /// The phase after an abandonment.
-    pub(super) fn go_on(now: Instant, then: Option<Attempt>) -> Phase {
+    pub(super) fn go_on(now: Instant, then: Option<AttemptState>) -> Phase {
         match then {
             Some(attempt) => Phase::Waiting {
                 attempt,
@@ -223,7 +223,7 @@ impl Slot {
     pub(super) fn acquired(
         &mut self,
         now: Instant,
-        attempt: Attempt,
+        attempt: AttemptState,
         result: Result<Acquired, BackendError>,
     ) -> Phase {
         match result {
@@ -255,7 +255,7 @@ impl Slot {
         lost.is_some_and(|lost| hold.session != 0 && hold.session <= lost)
     }
 
-    fn note_wanted(&mut self, now: Instant, attempt: &Attempt, granted: Granted) {
+    fn note_wanted(&mut self, now: Instant, attempt: &AttemptState, granted: Granted) {
         let called = attempt.called;
         self.remote = match granted.wanted {
             Some(wanted) => {
@@ -268,7 +268,7 @@ impl Slot {
         };
     }
 
-    fn busy(&mut self, now: Instant, mut attempt: Attempt, busy: Busy) -> Phase {
+    fn busy(&mut self, now: Instant, mut attempt: AttemptState, busy: Busy) -> Phase {
         self.failures = 0;
         let is_idle = busy.holder.as_ref().map(|holder| holder.may_be_idle);
         let took = now.saturating_since(attempt.called);
@@ -317,7 +317,12 @@ impl Slot {
         }
     }
 
-    fn acquire_failed(&mut self, now: Instant, mut attempt: Attempt, error: BackendError) -> Phase {
+    fn acquire_failed(
+        &mut self,
+        now: Instant,
+        mut attempt: AttemptState,
+        error: BackendError,
+    ) -> Phase {
         let (outcome, retry) = (error.outcome(), error.retry());
         self.last_error = Some(Arc::new(error));
         self.look = Duration::ZERO;
@@ -419,8 +424,8 @@ impl Slot {
     fn released(
         &mut self,
         now: Instant,
-        hold: Attempt,
-        next: Option<Attempt>,
+        hold: AttemptState,
+        next: Option<AttemptState>,
         result: Result<Released, BackendError>,
     ) -> Phase {
         match result {
@@ -433,7 +438,7 @@ impl Slot {
             }
             Err(error) => {
                 let next = next.filter(|_| error.outcome() == Outcome::Unknown);
-                let next = next.map(|next| Attempt {
+                let next = next.map(|next| AttemptState {
                     has_unanswered_acquire: true,
                     ..next
                 });

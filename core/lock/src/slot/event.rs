@@ -57,7 +57,7 @@ pub struct Backoff {
 
 /// A caller asks for a lease.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Acquire {
+pub struct NewWaiter {
     /// The waiter.
     pub waiter: WaiterId,
     /// Exclusive or shared.
@@ -80,7 +80,7 @@ pub struct Acquire {
 #[derive(Debug)]
 pub enum Event {
     /// A caller asks for a lease.
-    Acquire(Acquire),
+    Acquire(NewWaiter),
     /// A caller disconnected before it was answered. If a grant was sent at the same time, the registry releases it.
     Cancel(WaiterId),
     /// A caller renews its lease, with a new ttl if it names one.
@@ -124,11 +124,11 @@ pub enum Event {
         reason: crate::lease::LossReason,
     },
     /// A backend call ended.
-    Answer {
+    CallAnswer {
         /// The id of the call.
         call: CallId,
         /// Its outcome.
-        answer: Answer,
+        answer: CallAnswer,
     },
     /// Another sidecar wants the key.
     Wanted(Wanted),
@@ -174,7 +174,7 @@ pub enum Farewell {
 
 /// The outcome of a backend call. The variant matches the call.
 #[derive(Debug)]
-pub enum Answer {
+pub enum CallAnswer {
     /// The answer to an acquire.
     Acquire(Result<Acquired, BackendError>),
     /// The answer to a renewal.

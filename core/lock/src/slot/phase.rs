@@ -19,10 +19,10 @@ pub(super) enum Phase {
         retry_at: Option<Instant>,
     },
     /// An acquire is in flight.
-    Asking(Attempt),
+    Asking(AttemptState),
     /// The attempt has a place in the queue, or an unknown outcome: it may have been granted.
     Waiting {
-        attempt: Attempt,
+        attempt: AttemptState,
         /// When to ask again at the latest.
         ask_at: Instant,
         /// The number of places ahead, as the backend last reported.
@@ -32,19 +32,19 @@ pub(super) enum Phase {
     Holding(Hold),
     /// A release is in flight, with the next attempt in the same call.
     Releasing {
-        hold: Attempt,
-        next: Option<Attempt>,
+        hold: AttemptState,
+        next: Option<AttemptState>,
     },
     /// An attempt may have left a hold or a place at the backend, which must be removed.
     Abandoning {
-        attempt: Attempt,
+        attempt: AttemptState,
         /// The instant after which no effect of the attempt remains.
         until: Instant,
         /// When to call the backend (again).
         ask_at: Instant,
         failures: u32,
         /// An attempt that may have a place in the queue, to continue with afterwards.
-        then: Option<Attempt>,
+        then: Option<AttemptState>,
     },
 }
 
@@ -59,7 +59,7 @@ pub(super) const MAX_IDLE_LOOK: Duration = Duration::from_millis(500);
 
 /// An attempt to acquire the key, under one id.
 #[derive(Clone, Debug)]
-pub(super) struct Attempt {
+pub(super) struct AttemptState {
     pub(super) id: HoldId,
     pub(super) mode: Mode,
     /// The ttl of its calls. It never decreases, because calls may arrive out of order, and the last to arrive must not
@@ -89,7 +89,7 @@ pub(super) struct Attempt {
     pub(super) has_unanswered_acquire: bool,
 }
 
-impl Attempt {
+impl AttemptState {
     /// The instant after which nothing of it is left at the backend. A call without an answer may arrive as late as its
     /// ttl allows, and then acquire or extend the hold for another ttl. A place may be granted the key until it ends.
     pub(super) fn gone_at(&self) -> Instant {
@@ -119,7 +119,7 @@ impl Attempt {
 #[derive(Clone, Debug)]
 pub(super) struct Hold {
     /// The attempt that acquired it.
-    pub(super) attempt: Attempt,
+    pub(super) attempt: AttemptState,
     pub(super) token: BackendToken,
     pub(super) session: u64,
     pub(super) deadline: Deadline,
@@ -152,7 +152,7 @@ pub(super) struct Hold {
 }
 
 impl Hold {
-    pub(super) fn new(now: Instant, attempt: Attempt, granted: Granted) -> Self {
+    pub(super) fn new(now: Instant, attempt: AttemptState, granted: Granted) -> Self {
         let Granted {
             token,
             session,

@@ -5,7 +5,7 @@ use std::{
     time::Duration,
 };
 
-use super::event::{Acquire, WaiterId};
+use super::event::{NewWaiter, WaiterId};
 use crate::{
     lease::{Mode, Renew},
     name::Owner,
@@ -29,8 +29,8 @@ pub(super) struct Waiter {
 }
 
 impl Waiter {
-    pub(super) fn new(now: Instant, acquire: Acquire) -> Self {
-        let Acquire {
+    pub(super) fn new(now: Instant, acquire: NewWaiter) -> Self {
+        let NewWaiter {
             waiter,
             mode,
             ttl,
@@ -172,7 +172,7 @@ mod tests {
     }
 
     fn waiter(id: u64, end: u64) -> Waiter {
-        let acquire = Acquire {
+        let acquire = NewWaiter {
             waiter: WaiterId(id),
             mode: Mode::Exclusive,
             ttl: Ttl::MIN,

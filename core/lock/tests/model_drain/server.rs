@@ -5,7 +5,7 @@ use std::hash::Hash;
 use pawl_lock::{
     BackendError, BackendToken, HoldId,
     backend::{Abandoned, Acquired, Busy, Category, Granted, Outcome, Released, Renewed},
-    slot::{Answer, Call, CallId},
+    slot::{Call, CallAnswer, CallId},
 };
 
 use crate::{Flaw, TTL};
@@ -85,40 +85,42 @@ impl Sent {
     }
 
     /// The answer that the slot receives after a timeout.
-    pub(crate) fn timeout_answer(self, flaw: Flaw) -> Answer {
+    pub(crate) fn timeout_answer(self, flaw: Flaw) -> CallAnswer {
         let error = BackendError::timeout;
         match self.verb {
-            Verb::Acquire if flaw == Flaw::TimeoutIsRefusal => Answer::Acquire(Err(
+            Verb::Acquire if flaw == Flaw::TimeoutIsRefusal => CallAnswer::Acquire(Err(
                 BackendError::new(Category::Connection, Outcome::NotApplied, "refused"),
             )),
-            Verb::Renew if flaw == Flaw::TimeoutIsSuccess => Answer::Renew(Ok(Renewed::Extended {
-                wanted: None,
-                token: None,
-                valid_for: None,
-            })),
-            Verb::Acquire => Answer::Acquire(Err(error())),
-            Verb::Renew => Answer::Renew(Err(error())),
-            Verb::Release(_) => Answer::Release(Err(error())),
-            Verb::Abandon => Answer::Abandon(Err(error())),
+            Verb::Renew if flaw == Flaw::TimeoutIsSuccess => {
+                CallAnswer::Renew(Ok(Renewed::Extended {
+                    wanted: None,
+                    token: None,
+                    valid_for: None,
+                }))
+            }
+            Verb::Acquire => CallAnswer::Acquire(Err(error())),
+            Verb::Renew => CallAnswer::Renew(Err(error())),
+            Verb::Release(_) => CallAnswer::Release(Err(error())),
+            Verb::Abandon => CallAnswer::Abandon(Err(error())),
         }
     }
 }
 
 impl Reply {
-    pub(crate) fn answer(self) -> Answer {
+    pub(crate) fn answer(self) -> CallAnswer {
         match self {
-            Self::Acquired(token) => Answer::Acquire(Ok(acquired(token))),
-            Self::Renewed(true) => Answer::Renew(Ok(Renewed::Extended {
+            Self::Acquired(token) => CallAnswer::Acquire(Ok(acquired(token))),
+            Self::Renewed(true) => CallAnswer::Renew(Ok(Renewed::Extended {
                 wanted: None,
                 token: None,
                 valid_for: None,
             })),
-            Self::Renewed(false) => Answer::Renew(Ok(Renewed::NotOwner)),
-            Self::Released { next } => Answer::Release(Ok(Released {
+            Self::Renewed(false) => CallAnswer::Renew(Ok(Renewed::NotOwner)),
+            Self::Released { next } => CallAnswer::Release(Ok(Released {
                 was_owner: true,
                 next: next.map(acquired),
             })),
-            Self::Settled => Answer::Abandon(Ok(Abandoned::Settled)),
+            Self::Settled => CallAnswer::Abandon(Ok(Abandoned::Settled)),
         }
     }
 }

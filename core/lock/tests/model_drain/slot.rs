@@ -11,7 +11,7 @@ use pawl_lock::{
     Instant, Key, Owner, Ttl,
     lease::{Mode, Order, Renew},
     name::HoldIds,
-    slot::{Acquire, Backoff, Event, Slot, Terms, WaiterId},
+    slot::{Backoff, Event, NewWaiter, Slot, Terms, WaiterId},
 };
 
 use crate::TTL;
@@ -71,7 +71,7 @@ pub(crate) fn at(tick: u8) -> Instant {
 }
 
 pub(crate) fn acquire(caller: u64) -> Event {
-    Event::Acquire(Acquire {
+    Event::Acquire(NewWaiter {
         waiter: WaiterId(caller),
         mode: Mode::Exclusive,
         ttl: Ttl::try_new(Duration::from_secs(u64::from(TTL))).unwrap(),

@@ -6,7 +6,7 @@ use pawl_lock::{
     BackendError, BackendToken, Instant,
     backend::{Acquired, Granted, Released, Renewed},
     lease::{Mode, Order, Renew},
-    slot::{Action, Answer, Call, Event},
+    slot::{Action, Call, CallAnswer, Event},
 };
 
 use crate::story::{Story, granted, wanted};
@@ -71,7 +71,7 @@ fn a_hold_without_tokens_left_is_acquired_again() {
     }));
     story.answer(
         call,
-        Answer::Release(Ok(Released {
+        CallAnswer::Release(Ok(Released {
             was_owner: true,
             next,
         })),
@@ -91,7 +91,7 @@ fn a_grant_of_a_session_that_has_ended_is_acquired_again_before_use() {
         wanted: None,
         valid_for: None,
     };
-    story.answer(call, Answer::Acquire(Ok(Acquired::Granted(granted))));
+    story.answer(call, CallAnswer::Acquire(Ok(Acquired::Granted(granted))));
     let is_grant = |action: &Action| matches!(action, Action::Grant { .. });
     assert!(!story.actions.iter().any(is_grant), "{:?}", story.actions);
     assert!(matches!(story.call().1, Call::Release(request) if request.next.is_some()));
@@ -124,7 +124,7 @@ fn a_key_that_is_used_once_or_wanted_elsewhere_is_released_at_once() {
         was_owner: true,
         next: None,
     };
-    story.answer(call, Answer::Release(Ok(released)));
+    story.answer(call, CallAnswer::Release(Ok(released)));
     assert!(!story.slot.is_idle(), "the use is remembered");
     story.on(Event::Wanted(wanted(0)));
     assert!(story.slot.is_idle(), "another sidecar wanted it since");
@@ -149,7 +149,7 @@ fn a_lease_that_expired_is_not_retained() {
         token: None,
         valid_for: None,
     };
-    story.answer(call, Answer::Renew(Ok(renewed)));
+    story.answer(call, CallAnswer::Renew(Ok(renewed)));
     story.after(898).on(Event::Tick);
     assert!(matches!(
         story.call().1,
@@ -172,7 +172,7 @@ fn a_shared_lease_that_is_requested_later_gets_a_new_token() {
         token,
         valid_for: None,
     };
-    story.after(1).answer(call, Answer::Renew(Ok(renewed)));
+    story.after(1).answer(call, CallAnswer::Renew(Ok(renewed)));
     assert_eq!(story.grant().token.get(), 9 * 1024);
 }
 
@@ -188,7 +188,7 @@ fn a_hold_is_believed_no_longer_than_the_server_keeps_it() {
         valid_for: Some(Duration::from_secs(6)),
         wanted: None,
     };
-    story.answer(call, Answer::Acquire(Ok(Acquired::Granted(granted))));
+    story.answer(call, CallAnswer::Acquire(Ok(Acquired::Granted(granted))));
     let lease = story.grant().lease;
     let deadline = |story: &Story| story.slot.lease(story.now, lease).unwrap().deadline;
     let after = |start: Instant, millis| start.saturating_add(Duration::from_millis(millis));
@@ -204,7 +204,7 @@ fn a_hold_is_believed_no_longer_than_the_server_keeps_it() {
             token: None,
             valid_for: Some(Duration::from_secs(kept)),
         };
-        story.answer(call, Answer::Renew(Ok(extended)));
+        story.answer(call, CallAnswer::Renew(Ok(extended)));
         assert_eq!(deadline(&story).instant(), after(asked, believed));
     }
 }
@@ -222,12 +222,12 @@ fn a_hold_that_is_kept_for_less_than_the_ttl_serves_leases_without_a_renewal_eac
         valid_for,
         wanted: None,
     };
-    story.answer(call, Answer::Acquire(Ok(Acquired::Granted(granted))));
+    story.answer(call, CallAnswer::Acquire(Ok(Acquired::Granted(granted))));
     story.grant();
     let (call, what) = story.after(400).on(Event::Tick).call();
     assert!(matches!(what, Call::Renew(_)), "{what:?}");
     let error = BackendError::timeout();
-    story.after(50).answer(call, Answer::Renew(Err(error)));
+    story.after(50).answer(call, CallAnswer::Renew(Err(error)));
     // Another try must fit into what is left.
     let (call, what) = story.after(200).on(Event::Tick).call();
     assert!(matches!(what, Call::Renew(_)), "{what:?}");
@@ -236,7 +236,7 @@ fn a_hold_that_is_kept_for_less_than_the_ttl_serves_leases_without_a_renewal_eac
         token: None,
         valid_for,
     };
-    story.answer(call, Answer::Renew(Ok(extended)));
+    story.answer(call, CallAnswer::Renew(Ok(extended)));
     assert!(
         !story
             .actions

@@ -6,7 +6,7 @@ use pawl_lock::{
     BackendError, BackendToken, Instant, LossReason, Ttl,
     backend::{Acquired, Granted, Renewed},
     lease::{LeaseRef, LeaseState, Mode, Order, Renew},
-    slot::{Action, Answer, Call, Event, LeaseChange, RenewId, Terms},
+    slot::{Action, Call, CallAnswer, Event, LeaseChange, RenewId, Terms},
 };
 
 use crate::story::{Story, granted, terms, wanted};
@@ -65,7 +65,7 @@ fn a_pause_beyond_the_deadline_is_answered_with_lost_whatever_comes_first() {
 fn a_renewal_that_says_not_owner_loses_the_lease() {
     let (mut story, lease) = Story::held(7);
     let (call, _) = story.after(3_400).on(Event::Tick).call();
-    story.answer(call, Answer::Renew(Ok(Renewed::NotOwner)));
+    story.answer(call, CallAnswer::Renew(Ok(Renewed::NotOwner)));
     assert!(story.actions.iter().any(|action| matches!(
         action,
         Action::Lease { change: LeaseChange::Lost(LossReason::NotOwner), lease: lost } if *lost == lease
@@ -79,7 +79,7 @@ fn a_silent_backend_makes_a_lease_uncertain_and_an_answer_makes_it_held() {
     let (call, _) = story.after(3_400).on(Event::Tick).call();
     story
         .after(2_000)
-        .answer(call, Answer::Renew(Err(BackendError::timeout())));
+        .answer(call, CallAnswer::Renew(Err(BackendError::timeout())));
     assert_eq!(
         story.slot.lease(story.now, lease).unwrap().state,
         LeaseState::Uncertain
@@ -88,7 +88,7 @@ fn a_silent_backend_makes_a_lease_uncertain_and_an_answer_makes_it_held() {
     let asked = story.now;
     story.answer(
         call,
-        Answer::Renew(Ok(Renewed::Extended {
+        CallAnswer::Renew(Ok(Renewed::Extended {
             wanted: None,
             token: None,
             valid_for: None,
@@ -140,7 +140,7 @@ fn renewed_for(story: &mut Story, millis: u64) {
                     token,
                     valid_for: None,
                 };
-                story.answer(id, Answer::Renew(Ok(extended)));
+                story.answer(id, CallAnswer::Renew(Ok(extended)));
             }
         }
     }
@@ -209,7 +209,7 @@ fn max_hold_ends_a_lease_that_is_renewed_for_ever() {
         {
             story.answer(
                 id,
-                Answer::Renew(Ok(Renewed::Extended {
+                CallAnswer::Renew(Ok(Renewed::Extended {
                     wanted: None,
                     token: None,
                     valid_for: None,
@@ -246,7 +246,7 @@ fn a_lease_of_a_lost_session_is_uncertain_until_a_renewal_confirms_it() {
             wanted: None,
             valid_for: None,
         };
-        story.answer(call, Answer::Acquire(Ok(Acquired::Granted(granted))));
+        story.answer(call, CallAnswer::Acquire(Ok(Acquired::Granted(granted))));
         let lease = story.grant().lease;
         story.on(Event::SessionLost { session: 3 }).no_call();
         story.after(10).on(Event::SessionLost { session: 4 });
@@ -254,7 +254,7 @@ fn a_lease_of_a_lost_session_is_uncertain_until_a_renewal_confirms_it() {
         assert_eq!(state, LeaseState::Uncertain);
         let (call, what) = story.call();
         assert!(matches!(what, Call::Renew(_)), "{what:?}");
-        story.after(2).answer(call, Answer::Renew(Ok(answer)));
+        story.after(2).answer(call, CallAnswer::Renew(Ok(answer)));
         let lost = story.actions.iter().find_map(|action| match action {
             Action::Lease {
                 change: LeaseChange::Lost(reason),
@@ -326,6 +326,6 @@ fn the_hold_of_a_manually_renewed_lease_is_confirmed_each_third_of_the_ttl() {
     story.answer(call, granted(7, None));
     let lease = story.grant().lease;
     let (call, _) = story.after(3_400).on(Event::Tick).call();
-    story.answer(call, Answer::Renew(Ok(Renewed::NotOwner)));
+    story.answer(call, CallAnswer::Renew(Ok(Renewed::NotOwner)));
     assert_eq!(story.slot.lease(story.now, lease), None);
 }

@@ -6,7 +6,7 @@ use pawl_lock::{
     Deadline, HoldId,
     backend::{AcquireRequest, Acquired, Busy},
     lease::{Mode, Order, Renew},
-    slot::{Action, Answer, Call, Event},
+    slot::{Action, Call, CallAnswer, Event},
 };
 
 use crate::story::{Story, granted, wanted};
@@ -95,7 +95,10 @@ fn a_waiter_that_left_the_queue_gives_up_its_place() {
     let mut story = Story::new(Order::Fifo);
     let waiter = story.acquire(Mode::Exclusive, 5_000, Renew::Auto);
     let (call, _) = story.call();
-    story.answer(call, Answer::Acquire(Ok(Acquired::Busy(Busy::default()))));
+    story.answer(
+        call,
+        CallAnswer::Acquire(Ok(Acquired::Busy(Busy::default()))),
+    );
     story.on(Event::Cancel(waiter));
     assert!(matches!(story.call().1, Call::Abandon(_)));
 }
@@ -186,14 +189,17 @@ fn queued() -> (Story, AcquireRequest) {
     };
     story
         .after(1)
-        .answer(call, Answer::Acquire(Ok(Acquired::Busy(Busy::default()))))
+        .answer(
+            call,
+            CallAnswer::Acquire(Ok(Acquired::Busy(Busy::default()))),
+        )
         .no_call();
     (story, request)
 }
 
 /// The backend grants the key to the place, after the attempt's request of this number.
 fn granted_to(hold: HoldId, request: u32) -> Event {
-    let Answer::Acquire(Ok(Acquired::Granted(granted))) = granted(7, None) else {
+    let CallAnswer::Acquire(Ok(Acquired::Granted(granted))) = granted(7, None) else {
         panic!("a grant")
     };
     Event::Granted {
@@ -227,9 +233,15 @@ fn a_grant_that_a_later_request_may_have_overtaken_is_read_back() {
     };
     assert_eq!(again.place.map(|place| place.request), Some(1));
     story.on(granted_to(asked.hold, 0)).no_call();
-    story.answer(call, Answer::Acquire(Ok(Acquired::Busy(Busy::default()))));
+    story.answer(
+        call,
+        CallAnswer::Acquire(Ok(Acquired::Busy(Busy::default()))),
+    );
     let (call, _) = story.call();
-    story.answer(call, Answer::Acquire(Ok(Acquired::Busy(Busy::default()))));
+    story.answer(
+        call,
+        CallAnswer::Acquire(Ok(Acquired::Busy(Busy::default()))),
+    );
     story.on(granted_to(asked.hold, 1));
     assert!(matches!(story.call().1, Call::Acquire(request) if request.hold == asked.hold));
     // More than half of the ttl has passed since the request.
@@ -249,7 +261,10 @@ fn a_waiter_does_not_inherit_the_place_of_one_that_left() {
     let (call, Call::Acquire(old)) = story.call() else {
         panic!("an acquire")
     };
-    story.answer(call, Answer::Acquire(Ok(Acquired::Busy(Busy::default()))));
+    story.answer(
+        call,
+        CallAnswer::Acquire(Ok(Acquired::Busy(Busy::default()))),
+    );
     story
         .after(200)
         .acquire(Mode::Exclusive, 60_000, Renew::Auto);
@@ -259,7 +274,7 @@ fn a_waiter_does_not_inherit_the_place_of_one_that_left() {
     };
     story.answer(
         call,
-        Answer::Abandon(Ok(pawl_lock::backend::Abandoned::Settled)),
+        CallAnswer::Abandon(Ok(pawl_lock::backend::Abandoned::Settled)),
     );
     let (_, Call::Acquire(new)) = story.call() else {
         panic!("an acquire")

@@ -4,7 +4,7 @@ use pawl_lock::{
     BackendError, LossReason,
     backend::Renewed,
     lease::{LeaseRef, Mode, Renew},
-    slot::{Action, Answer, Call, Confirmation, Event},
+    slot::{Action, Call, CallAnswer, Confirmation, Event},
 };
 
 use crate::story::{Story, granted};
@@ -30,7 +30,7 @@ impl Story {
             matches!(&what, Call::Renew(request) if request.is_confirming),
             "{what:?}"
         );
-        self.answer(call, Answer::Renew(answer));
+        self.answer(call, CallAnswer::Renew(answer));
     }
 
     fn wake(&mut self) {
@@ -90,7 +90,7 @@ fn a_hold_with_other_leases_is_renewed_to_confirm_the_release_of_one() {
         } else {
             Renewed::NotOwner
         };
-        story.answer(call, Answer::Renew(Ok(answer)));
+        story.answer(call, CallAnswer::Renew(Ok(answer)));
         let confirmed = story.confirmed();
         assert!(matches!(
             (&confirmed[..], is_owner),
@@ -123,7 +123,7 @@ fn only_an_answer_about_the_owner_confirms_a_release() {
         if last == Some(EXTENDED) {
             // The outcome of the release changes nothing.
             let (call, _) = story.call();
-            story.answer(call, Answer::Release(Err(BackendError::timeout())));
+            story.answer(call, CallAnswer::Release(Err(BackendError::timeout())));
         }
         let confirmed = story.confirmed();
         assert!(

@@ -7,7 +7,7 @@ use pawl_lock::{
     backend::{Acquired, Granted, Released, Wanted},
     lease::{Grant, LeaseRef, Mode, Order, Renew},
     name::HoldIds,
-    slot::{Acquire, Action, Answer, Backoff, Call, CallId, Event, Slot, Terms, WaiterId},
+    slot::{Action, Backoff, Call, CallAnswer, CallId, Event, NewWaiter, Slot, Terms, WaiterId},
 };
 
 /// A slot, the current time, and the actions that it returned.
@@ -49,7 +49,7 @@ impl Story {
     pub(crate) fn acquire(&mut self, mode: Mode, wait: u64, renew: Renew) -> WaiterId {
         self.waiters += 1;
         let waiter = WaiterId(self.waiters);
-        self.on(Event::Acquire(Acquire {
+        self.on(Event::Acquire(NewWaiter {
             waiter,
             mode,
             ttl: Ttl::try_new(Duration::from_secs(10)).unwrap(),
@@ -95,8 +95,8 @@ impl Story {
         }
     }
 
-    pub(crate) fn answer(&mut self, call: CallId, answer: Answer) -> &mut Self {
-        self.on(Event::Answer { call, answer })
+    pub(crate) fn answer(&mut self, call: CallId, answer: CallAnswer) -> &mut Self {
+        self.on(Event::CallAnswer { call, answer })
     }
 
     /// A slot that was granted the lock with this token.
@@ -118,7 +118,7 @@ impl Story {
             was_owner: true,
             next: None,
         };
-        story.answer(call, Answer::Release(Ok(released)));
+        story.answer(call, CallAnswer::Release(Ok(released)));
         story.acquire(Mode::Exclusive, 0, Renew::Auto);
         let (call, _) = story.call();
         story.answer(call, granted(token, None));
@@ -134,9 +134,9 @@ impl Story {
     }
 }
 
-pub(crate) fn granted(token: u64, wanted: Option<Wanted>) -> Answer {
+pub(crate) fn granted(token: u64, wanted: Option<Wanted>) -> CallAnswer {
     let token = BackendToken::try_new(token).unwrap();
-    Answer::Acquire(Ok(Acquired::Granted(Granted {
+    CallAnswer::Acquire(Ok(Acquired::Granted(Granted {
         token,
         session: 0,
         valid_for: None,

@@ -4,14 +4,14 @@ use pawl_lock::{
     Owner,
     backend::{Acquired, Busy, Holder},
     lease::{Mode, Order, Renew},
-    slot::{Action, Answer, Call, Event, WaiterId},
+    slot::{Action, Call, CallAnswer, Event, WaiterId},
 };
 
 use crate::story::{Story, granted, wanted};
 
 /// The key is held, and the hold may be idle or not.
-fn held(may_be_idle: bool) -> Answer {
-    Answer::Acquire(Ok(Acquired::Busy(Busy {
+fn held(may_be_idle: bool) -> CallAnswer {
+    CallAnswer::Acquire(Ok(Acquired::Busy(Busy {
         holder: Some(Holder {
             owner: Owner::try_new("another").unwrap(),
             mode: Mode::Exclusive,
@@ -115,7 +115,7 @@ fn a_try_is_refused_at_once_if_the_free_key_is_reserved() {
     let mut story = Story::new(Order::Fifo);
     let waiter = story.acquire(Mode::Exclusive, 0, Renew::Auto);
     let (call, _) = story.call();
-    let busy = Answer::Acquire(Ok(Acquired::Busy(Busy::default())));
+    let busy = CallAnswer::Acquire(Ok(Acquired::Busy(Busy::default())));
     story.after(1).answer(call, busy).no_call();
     assert_eq!(refused(&mut story), [waiter]);
 }
@@ -151,7 +151,7 @@ fn a_try_is_not_refused_by_the_answer_to_an_earlier_call() {
     let early = story.acquire(Mode::Exclusive, 0, Renew::Auto);
     let (call, _) = story.call();
     story.after(1).acquire(Mode::Exclusive, 0, Renew::Auto);
-    let busy = Answer::Acquire(Ok(Acquired::Busy(Busy::default())));
+    let busy = CallAnswer::Acquire(Ok(Acquired::Busy(Busy::default())));
     story.after(1).answer(call, busy);
     assert_eq!(refused(&mut story), [early]);
     let (call, _) = story.call();

@@ -6,7 +6,7 @@ use pawl_lock::{
     BackendError, Owner, Ttl,
     backend::{Abandoned, Acquired, Busy, Category, Outcome, Released, Renewed},
     lease::{Mode, Order, Renew},
-    slot::{Acquire, Action, Answer, Backoff, Call, Event, Refusal, Terms, WaiterId},
+    slot::{Action, Backoff, Call, CallAnswer, Event, NewWaiter, Refusal, Terms, WaiterId},
 };
 
 use crate::story::{Story, granted, terms, wanted};
@@ -18,14 +18,14 @@ fn a_lost_hold_is_abandoned_because_a_renewal_may_arrive_late() {
     let (renewal, _) = story.call();
     story
         .after(2_000)
-        .answer(renewal, Answer::Renew(Err(BackendError::timeout())));
+        .answer(renewal, CallAnswer::Renew(Err(BackendError::timeout())));
     let again = story.after(2_000).on(Event::Tick).call();
     story
         .after(4_000)
-        .answer(again.0, Answer::Renew(Err(BackendError::timeout())));
+        .answer(again.0, CallAnswer::Renew(Err(BackendError::timeout())));
     let (call, what) = story.call();
     assert!(matches!(what, Call::Abandon(_)), "{what:?}");
-    story.answer(call, Answer::Abandon(Ok(Abandoned::Settled)));
+    story.answer(call, CallAnswer::Abandon(Ok(Abandoned::Settled)));
     assert!(story.slot.is_idle());
 }
 
@@ -41,14 +41,14 @@ fn an_expired_hold_is_abandoned_after_the_lock_delay_if_a_renewal_may_arrive_lat
     let (renewal, _) = story.after(3_400).on(Event::Tick).call();
     story
         .after(2_000)
-        .answer(renewal, Answer::Renew(Err(BackendError::timeout())));
+        .answer(renewal, CallAnswer::Renew(Err(BackendError::timeout())));
     let (renewal, _) = story.after(2_000).on(Event::Tick).call();
     let extended = Renewed::Extended {
         wanted: None,
         token: None,
         valid_for: None,
     };
-    story.answer(renewal, Answer::Renew(Ok(extended)));
+    story.answer(renewal, CallAnswer::Renew(Ok(extended)));
     // The process is suspended until the hold has expired.
     story.after(10_000).on(Event::Tick).no_call();
     let (_, call) = story.after(1_000).on(Event::Tick).call();
@@ -64,7 +64,7 @@ fn an_unknown_acquire_grants_nothing_and_is_abandoned() {
     };
     story
         .after(2_000)
-        .answer(call, Answer::Acquire(Err(BackendError::timeout())));
+        .answer(call, CallAnswer::Acquire(Err(BackendError::timeout())));
     assert!(matches!(
         story.actions[0],
         Action::Refuse {
@@ -77,13 +77,13 @@ fn an_unknown_acquire_grants_nothing_and_is_abandoned() {
     };
     assert_eq!(abandoned.hold, asked.hold);
     // The slot repeats the call at least every half second until the backend answers `Settled`.
-    story.answer(call, Answer::Abandon(Err(BackendError::timeout())));
+    story.answer(call, CallAnswer::Abandon(Err(BackendError::timeout())));
     story.no_call();
     let (call, _) = story.after(450).on(Event::Tick).call();
-    story.answer(call, Answer::Abandon(Ok(Abandoned::Unsettled)));
+    story.answer(call, CallAnswer::Abandon(Ok(Abandoned::Unsettled)));
     assert!(!story.slot.is_idle());
     let (call, _) = story.after(450).on(Event::Tick).call();
-    story.answer(call, Answer::Abandon(Ok(Abandoned::Settled)));
+    story.answer(call, CallAnswer::Abandon(Ok(Abandoned::Settled)));
     assert!(story.slot.is_idle());
 }
 
@@ -96,7 +96,7 @@ fn an_unknown_acquire_is_read_back_under_the_same_id_while_a_caller_waits() {
     };
     story
         .after(2_000)
-        .answer(call, Answer::Acquire(Err(BackendError::timeout())));
+        .answer(call, CallAnswer::Acquire(Err(BackendError::timeout())));
     let (call, Call::Acquire(second)) = story.after(60).on(Event::Tick).call() else {
         panic!("an acquire")
     };
@@ -116,7 +116,7 @@ fn a_hold_whose_first_acquire_was_never_answered_is_abandoned_at_its_end() {
     };
     story
         .after(2_000)
-        .answer(call, Answer::Acquire(Err(BackendError::timeout())));
+        .answer(call, CallAnswer::Acquire(Err(BackendError::timeout())));
     let (call, _) = story.after(60).on(Event::Tick).call();
     story.after(5).answer(call, granted(7, None));
     let lease = story.grant().lease;
@@ -139,13 +139,13 @@ fn a_refused_retry_of_an_attempt_that_was_never_answered_is_abandoned() {
     let next = release.next.expect("the next attempt").hold;
     story
         .after(2_000)
-        .answer(call, Answer::Release(Err(BackendError::timeout())));
+        .answer(call, CallAnswer::Release(Err(BackendError::timeout())));
     let (call, _) = story.call();
-    story.answer(call, Answer::Abandon(Ok(Abandoned::Settled)));
+    story.answer(call, CallAnswer::Abandon(Ok(Abandoned::Settled)));
     let (call, what) = story.call();
     assert!(matches!(what, Call::Acquire(request) if request.hold == next));
     let refused = BackendError::new(Category::Unavailable, Outcome::NotApplied, "loading");
-    story.answer(call, Answer::Acquire(Err(refused)));
+    story.answer(call, CallAnswer::Acquire(Err(refused)));
     let (_, what) = story.after(500).on(Event::Tick).call();
     assert!(
         matches!(&what, Call::Acquire(request) if request.hold == next),
@@ -160,7 +160,7 @@ fn a_hold_that_is_gone_is_abandoned_when_its_owner_no_longer_relies_on_it() {
     let (call, _) = story.call();
     story
         .after(2_000)
-        .answer(call, Answer::Acquire(Err(BackendError::timeout())));
+        .answer(call, CallAnswer::Acquire(Err(BackendError::timeout())));
     let (call, _) = story.after(60).on(Event::Tick).call();
     let told = story
         .after(5)
@@ -169,14 +169,14 @@ fn a_hold_that_is_gone_is_abandoned_when_its_owner_no_longer_relies_on_it() {
         .deadline;
     let (call, _) = story.after(3_400).on(Event::Tick).call();
     story.acquire(Mode::Exclusive, 30_000, Renew::Auto);
-    story.answer(call, Answer::Renew(Ok(Renewed::NotOwner)));
+    story.answer(call, CallAnswer::Renew(Ok(Renewed::NotOwner)));
     // Until then it remains at nodes of a quorum that still have it, and no other attempt is made.
     let left = told.left(story.now).as_millis();
     let left = u64::try_from(left).unwrap();
     story.after(left - 1).on(Event::Tick).no_call();
     let (call, what) = story.after(2).on(Event::Tick).call();
     assert!(matches!(what, Call::Abandon(_)), "{what:?}");
-    story.answer(call, Answer::Abandon(Ok(Abandoned::Settled)));
+    story.answer(call, CallAnswer::Abandon(Ok(Abandoned::Settled)));
     assert!(matches!(story.call().1, Call::Acquire(_)));
 }
 
@@ -195,7 +195,9 @@ fn the_backoff_restarts_after_a_success() {
         story.acquire(Mode::Exclusive, 60_000, Renew::Auto);
         let (call, _) = story.call();
         let refused = BackendError::new(Category::Unavailable, Outcome::NotApplied, "loading");
-        story.answer(call, Answer::Acquire(Err(refused))).no_call();
+        story
+            .answer(call, CallAnswer::Acquire(Err(refused)))
+            .no_call();
         let (call, _) = story.after(50).on(Event::Tick).call();
         story.answer(call, granted(7, None));
         let lease = story.grant().lease;
@@ -205,7 +207,7 @@ fn the_backoff_restarts_after_a_success() {
             was_owner: true,
             next: None,
         };
-        story.answer(call, Answer::Release(Ok(released)));
+        story.answer(call, CallAnswer::Release(Ok(released)));
     }
 }
 
@@ -213,7 +215,7 @@ fn the_backoff_restarts_after_a_success() {
 fn a_place_that_outlasts_its_ttl_is_given_up_when_the_caller_leaves() {
     let mut story = Story::new(Order::Fifo);
     story.waiters += 1;
-    story.on(Event::Acquire(Acquire {
+    story.on(Event::Acquire(NewWaiter {
         waiter: WaiterId(1),
         mode: Mode::Exclusive,
         ttl: Ttl::MIN,
@@ -226,7 +228,10 @@ fn a_place_that_outlasts_its_ttl_is_given_up_when_the_caller_leaves() {
     let (call, Call::Acquire(asked)) = story.call() else {
         panic!("an acquire")
     };
-    story.answer(call, Answer::Acquire(Ok(Acquired::Busy(Busy::default()))));
+    story.answer(
+        call,
+        CallAnswer::Acquire(Ok(Acquired::Busy(Busy::default()))),
+    );
     // The place is still there, so a released key could be granted to it.
     assert!(
         asked

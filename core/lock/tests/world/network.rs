@@ -5,7 +5,7 @@ use std::time::Duration;
 use pawl_lock::{
     BackendError,
     backend::{Category, Outcome},
-    slot::{Action, Answer, Call, CallId, Event, LeaseChange},
+    slot::{Action, Call, CallAnswer, CallId, Event, LeaseChange},
 };
 
 use crate::{
@@ -146,16 +146,16 @@ impl World {
     }
 }
 
-fn refused(call: &Call, category: Category) -> Answer {
+fn refused(call: &Call, category: Category) -> CallAnswer {
     let error = BackendError::new(category, Outcome::NotApplied, "the server is loading");
     failed(call, error)
 }
 
-pub(crate) fn failed(call: &Call, error: BackendError) -> Answer {
+pub(crate) fn failed(call: &Call, error: BackendError) -> CallAnswer {
     match call {
-        Call::Acquire(_) => Answer::Acquire(Err(error)),
-        Call::Renew(_) => Answer::Renew(Err(error)),
-        Call::Release(_) => Answer::Release(Err(error)),
-        Call::Abandon(_) => Answer::Abandon(Err(error)),
+        Call::Acquire(_) => CallAnswer::Acquire(Err(error)),
+        Call::Renew(_) => CallAnswer::Renew(Err(error)),
+        Call::Release(_) => CallAnswer::Release(Err(error)),
+        Call::Abandon(_) => CallAnswer::Abandon(Err(error)),
     }
 }

@@ -6,7 +6,7 @@ use pawl_lock::{
     LossReason, Ttl,
     backend::Category,
     lease::{Mode, Order, Renew},
-    slot::{Acquire, Backoff, Event, Farewell, RenewId, Terms, WaiterId},
+    slot::{Backoff, Event, Farewell, NewWaiter, RenewId, Terms, WaiterId},
 };
 
 use crate::{
@@ -101,7 +101,7 @@ impl World {
                 } else {
                     Mode::Exclusive
                 };
-                let acquire = Acquire {
+                let acquire = NewWaiter {
                     waiter,
                     mode,
                     ttl: Ttl::try_new(Duration::from_millis(ttl_ms)).expect("a ttl"),

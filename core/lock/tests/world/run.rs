@@ -11,7 +11,7 @@ use pawl_lock::{
     BackendError, HoldId, Instant, Key, LeaseRef,
     lease::{Mode, Order},
     name::HoldIds,
-    slot::{Answer, Call, CallId, Event, Farewell, RenewId, Slot, Terms, WaiterId},
+    slot::{Call, CallAnswer, CallId, Event, Farewell, RenewId, Slot, Terms, WaiterId},
 };
 
 use crate::{
@@ -32,7 +32,7 @@ pub(crate) enum Happening {
     Answered {
         sidecar: usize,
         call: CallId,
-        answer: Answer,
+        answer: CallAnswer,
     },
     Timeout {
         sidecar: usize,
@@ -305,7 +305,7 @@ impl World {
                 answer,
             } => {
                 if self.sidecars[sidecar].calls.remove(&call).is_some() {
-                    self.give(sidecar, Event::Answer { call, answer });
+                    self.give(sidecar, Event::CallAnswer { call, answer });
                 }
             }
             Happening::Timeout { sidecar, call } => {
@@ -313,7 +313,7 @@ impl World {
                     self.sidecars[sidecar].unknown_hold_since = None;
                     self.unknowns += 1;
                     let answer = failed(&what, BackendError::timeout());
-                    self.give(sidecar, Event::Answer { call, answer });
+                    self.give(sidecar, Event::CallAnswer { call, answer });
                 }
             }
             Happening::Notified { sidecar, event } => self.give(sidecar, event),

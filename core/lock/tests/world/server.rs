@@ -13,7 +13,7 @@ use pawl_lock::{
         RenewRequest, Renewed, Wanted,
     },
     lease::{Mode, Order},
-    slot::{Answer, Call},
+    slot::{Call, CallAnswer},
 };
 
 /// The server's state of its only key.
@@ -92,18 +92,23 @@ impl Server {
     }
 
     /// Executes a call.
-    pub(crate) fn apply(&mut self, now: Instant, call: &Call, notices: &mut Vec<Notice>) -> Answer {
+    pub(crate) fn apply(
+        &mut self,
+        now: Instant,
+        call: &Call,
+        notices: &mut Vec<Notice>,
+    ) -> CallAnswer {
         self.expire(now);
         match call {
-            Call::Acquire(request) => Answer::Acquire(Ok(self.acquire(now, request, notices))),
-            Call::Renew(request) => Answer::Renew(Ok(self.renew(now, request))),
-            Call::Release(request) => Answer::Release(Ok(self.release(now, request, notices))),
+            Call::Acquire(request) => CallAnswer::Acquire(Ok(self.acquire(now, request, notices))),
+            Call::Renew(request) => CallAnswer::Renew(Ok(self.renew(now, request))),
+            Call::Release(request) => CallAnswer::Release(Ok(self.release(now, request, notices))),
             Call::Abandon(request) => {
                 self.abandoned.insert(request.hold);
                 self.holds.remove(&request.hold);
                 self.places.remove(&request.hold);
                 self.notify_head(now, notices);
-                Answer::Abandon(Ok(Abandoned::Settled))
+                CallAnswer::Abandon(Ok(Abandoned::Settled))
             }
         }
     }

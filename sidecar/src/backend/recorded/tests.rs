@@ -19,7 +19,7 @@ use pawl_lock::{
     FencingToken, Key, Owner, Ttl,
     backend::FenceVerdict,
     lease::{Mode, Order, Renew},
-    slot::{Acquire, Backoff, Event, Terms, WaiterId},
+    slot::{Backoff, Event, NewWaiter, Terms, WaiterId},
 };
 use tokio::{
     sync::oneshot,
@@ -84,8 +84,8 @@ fn terms() -> Terms {
     }
 }
 
-fn acquire(waiter: u64, ttl: u64, wait_until: pawl_lock::Instant) -> Acquire {
-    Acquire {
+fn acquire(waiter: u64, ttl: u64, wait_until: pawl_lock::Instant) -> NewWaiter {
+    NewWaiter {
         waiter: WaiterId(waiter),
         mode: Mode::Exclusive,
         ttl: Ttl::try_new(millis(ttl)).unwrap(),

@@ -23,7 +23,7 @@ fn ask(sidecar: &Sidecar, key: &Key) -> oneshot::Receiver<Option<pawl_lock::leas
     sidecar.tell(
         key,
         Message::Acquire(
-            Acquire {
+            NewWaiter {
                 max_hold,
                 ..acquire(1, 10_000, wait_until)
             },

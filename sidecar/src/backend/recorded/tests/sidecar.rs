@@ -9,7 +9,7 @@ use pawl_lock::{
     backend::{BackendEvent, Events},
     lease::Grant,
     name::HoldIds,
-    slot::{Acquire, Action, Answer, Call, CallId, Event, Slot, Terms, WaiterId},
+    slot::{Action, Call, CallAnswer, CallId, Event, NewWaiter, Slot, Terms, WaiterId},
 };
 use tokio::{
     sync::{mpsc, oneshot},
@@ -23,7 +23,7 @@ use crate::backend::recorded::Recorded;
 /// A message of a caller to a slot.
 pub(super) enum Message {
     Event(Event),
-    Acquire(Acquire, oneshot::Sender<Option<Grant>>),
+    Acquire(NewWaiter, oneshot::Sender<Option<Grant>>),
     /// Asks for the deadline of a lease; `None` if it is lost.
     Look(LeaseRef, oneshot::Sender<Option<pawl_lock::Instant>>),
 }
@@ -125,7 +125,8 @@ async fn serve(
     backend: Arc<dyn Backend>,
     mut messages: mpsc::UnboundedReceiver<Message>,
 ) {
-    let mut calls: FuturesUnordered<BoxFuture<'static, (CallId, Answer)>> = FuturesUnordered::new();
+    let mut calls: FuturesUnordered<BoxFuture<'static, (CallId, CallAnswer)>> =
+        FuturesUnordered::new();
     let mut waiters: BTreeMap<WaiterId, oneshot::Sender<Option<Grant>>> = BTreeMap::new();
     loop {
         let wake = slot.next_wake().map(|wake| process.truth(wake));
@@ -152,7 +153,7 @@ async fn serve(
                     Event::Touch(lease)
                 }
             },
-            Some((call, answer)) = calls.next() => Event::Answer { call, answer },
+            Some((call, answer)) = calls.next() => Event::CallAnswer { call, answer },
             () = tick => Event::Tick,
         };
         process.thaw().await;
@@ -199,7 +200,7 @@ async fn serve(
     }
 }
 
-async fn make(backend: &dyn Backend, call: Call, limit: Duration) -> Answer {
+async fn make(backend: &dyn Backend, call: Call, limit: Duration) -> CallAnswer {
     async fn within<T>(
         limit: Duration,
         call: impl Future<Output = Result<T, BackendError>>,
@@ -208,9 +209,15 @@ async fn make(backend: &dyn Backend, call: Call, limit: Duration) -> Answer {
         timeout(limit, call).await.unwrap_or_else(late)
     }
     match call {
-        Call::Acquire(request) => Answer::Acquire(within(limit, backend.acquire(&request)).await),
-        Call::Renew(request) => Answer::Renew(within(limit, backend.renew(&request)).await),
-        Call::Release(request) => Answer::Release(within(limit, backend.release(&request)).await),
-        Call::Abandon(request) => Answer::Abandon(within(limit, backend.abandon(&request)).await),
+        Call::Acquire(request) => {
+            CallAnswer::Acquire(within(limit, backend.acquire(&request)).await)
+        }
+        Call::Renew(request) => CallAnswer::Renew(within(limit, backend.renew(&request)).await),
+        Call::Release(request) => {
+            CallAnswer::Release(within(limit, backend.release(&request)).await)
+        }
+        Call::Abandon(request) => {
+            CallAnswer::Abandon(within(limit, backend.abandon(&request)).await)
+        }
     }
 }
