@@ -5,7 +5,7 @@
 //! must not know: secret handles, leases over several keys, limits, streams, metrics.
 //!
 //! # Guarantees
-//! * A [`Pending`] that is dropped gives up its place at once, and a grant that raced is released (law 5).
+//! * A [`WaiterHandle`] that is dropped gives up its place at once, and a grant that raced is released (law 5).
 //! * The state of a lease is computed against its deadline each time it is answered (law 3).
 //! * Everything has a bound: see [`Limits`] (law 6).
 //! * [`Engine::run`] owns every backend call and task; it ends only when the engine has drained (law 9).
@@ -28,14 +28,14 @@ use pawl_lock::{
 };
 
 pub use apply::{Applied, SWITCH_TIMEOUT};
-pub use ask::{Ask, Keys, MAX_KEYS};
 pub use ending::{Ending, OnTerm};
-pub use error::{AskProblem, EngineError, Field, LeaseError, Limit};
+pub use error::{EngineError, Field, FieldProblem, LeaseError, Limit};
 pub use find::PolicySelector;
+pub use handle::{AttachGuard, WaiterHandle};
 pub use lease::{Granted, KeyGrant, LeaseEvent, LeaseEvents, LeaseInfo};
 pub use lease_id::LeaseId;
+pub use options::{Keys, MAX_KEYS, Options};
 pub use owner::Connected;
-pub use pending::{AttachGuard, Pending};
 pub use policy::Policy;
 pub use report::{FileFault, StatusBoard};
 pub use runner::EngineFailure;
@@ -46,27 +46,26 @@ use crate::metrics::Metrics;
 use mailbox::Bell;
 use renew::Renewing;
 use report::Reporter;
-use state::State;
+use state::EngineState;
 
 mod acquire;
-mod acquisitions;
 mod apply;
 mod arena;
-mod ask;
 mod call;
 mod ended;
 mod ending;
 mod error;
 mod find;
 mod grant;
+mod handle;
 mod health;
 mod keeper;
 mod lease;
 mod lease_id;
 mod leases;
 mod mailbox;
+mod options;
 mod owner;
-mod pending;
 mod policy;
 mod release;
 mod renew;
@@ -83,6 +82,7 @@ mod tally;
 mod timers;
 mod touch;
 mod view;
+mod waiters;
 
 /// The most entries of any list that the engine returns.
 pub const MAX_LISTED: usize = 1000;
@@ -99,7 +99,7 @@ struct Inner {
     opener: Box<dyn Opener>,
     metrics: Metrics,
     bell: Arc<Bell>,
-    state: RefCell<State>,
+    state: RefCell<EngineState>,
     reporter: RefCell<Reporter>,
     /// Whether the reporter's board is out of date.
     is_stale: Cell<bool>,
@@ -156,7 +156,7 @@ impl Engine {
         } = config;
         let reporter = Reporter::new(&identity, readiness);
         let bell = Arc::<Bell>::default();
-        let state = State::new(clock.clone(), identity, limits, Arc::clone(&bell));
+        let state = EngineState::new(clock.clone(), identity, limits, Arc::clone(&bell));
         Self {
             inner: Rc::new(Inner {
                 clock,
@@ -172,7 +172,7 @@ impl Engine {
 
     /// The state. It is never kept across an await, and nothing that runs while it is borrowed calls back into the
     /// engine.
-    fn state(&self) -> RefMut<'_, State> {
+    fn state(&self) -> RefMut<'_, EngineState> {
         self.inner.state.borrow_mut()
     }
 
@@ -199,7 +199,7 @@ impl Engine {
         self.inner.bell.engine.wake();
     }
 
-    fn report(&self, state: &State) {
+    fn report(&self, state: &EngineState) {
         if self.inner.is_stale.replace(false) {
             let policies = state.policies.values();
             let mut reporter = self.inner.reporter.borrow_mut();
@@ -235,7 +235,7 @@ impl Engine {
     }
 
     /// Requests a lease over one key or several, all or none. Validates the request and queues it. If no server has to
-    /// be asked, the first poll of [`Pending`] returns the answer.
+    /// be asked, the first poll of [`WaiterHandle`] returns the answer.
     ///
     /// # Errors
     /// All errors that need no waiting: [`EngineError::Invalid`], [`EngineError::KeyNotAllowed`],
@@ -245,15 +245,15 @@ impl Engine {
         &self,
         policy: &Rc<Policy>,
         keys: impl Into<Keys>,
-        ask: Ask,
-    ) -> Result<Pending, EngineError> {
+        options: Options,
+    ) -> Result<WaiterHandle, EngineError> {
         let now = self.clock().now();
         let mut state = self.state();
         let service = state.serving(policy)?;
-        let begun = state.begin(now, Rc::clone(&service), keys.into(), ask);
+        let begun = state.begin(now, Rc::clone(&service), keys.into(), options);
         drop(state);
         match begun {
-            Ok(acquisition) => Ok(Pending::new(self.clone(), acquisition)),
+            Ok(waiter) => Ok(WaiterHandle::new(self.clone(), waiter)),
             Err(error) => {
                 service.metrics.refused(error.category());
                 Err(error)
@@ -264,14 +264,14 @@ impl Engine {
     /// [`Engine::begin`], awaited. Cancel safe: dropping it gives up the place, or releases a grant that raced.
     ///
     /// # Errors
-    /// Those of [`Engine::begin`] and of [`Pending`].
+    /// Those of [`Engine::begin`] and of [`WaiterHandle`].
     pub async fn acquire(
         &self,
         policy: &Rc<Policy>,
         keys: impl Into<Keys>,
-        ask: Ask,
+        options: Options,
     ) -> Result<Granted, EngineError> {
-        self.begin(policy, keys, ask)?.await
+        self.begin(policy, keys, options)?.await
     }
 
     /// A lease as it is now. Counts as a sign of its owner's life.

@@ -10,7 +10,7 @@
 use std::{rc::Rc, time::Duration};
 
 use crate::{
-    engine::{Ask, Engine, Granted, Keys, LeaseError, LeaseId, Policy},
+    engine::{Engine, Granted, Keys, LeaseError, LeaseId, Options, Policy},
     token::Token,
     transport::Socket,
 };
@@ -68,7 +68,7 @@ impl Frontend {
     pub(crate) fn acquire_once(
         &self,
         key: &RequestKey<'_>,
-        (policy, keys, ask): (Rc<Policy>, Keys, Ask),
+        (policy, keys, ask): (Rc<Policy>, Keys, Options),
         process: Option<Ended>,
     ) -> Result<Begun, Failure> {
         let engine = self.engine.clone();

@@ -16,7 +16,7 @@ use super::{
     waiting::Waiting,
 };
 use crate::{
-    engine::{Ask, Keys, Policy},
+    engine::{Keys, Options, Policy},
     frontend::{Ended, RequestKey},
 };
 
@@ -61,7 +61,7 @@ fn admit(api: &Api, request: &Request<'_>, policy: &str) -> Result<Rc<Policy>, A
 struct Asked<'a> {
     policy: Rc<Policy>,
     keys: Keys,
-    ask: Ask,
+    ask: Options,
     /// The end of the process that the lease is to be bound to.
     process: Option<Ended>,
     key: Option<RequestKey<'a>>,
@@ -128,7 +128,7 @@ fn begin(
         (true, None) => {
             // The connection shows the owner's life, and ends with the process.
             drop(process);
-            let ask = Ask {
+            let ask = Options {
                 attached: true,
                 ..ask
             };

@@ -10,7 +10,7 @@ use super::{
     json::{self, BodyError, Given},
     request::Request,
 };
-use crate::engine::Ask;
+use crate::engine::Options;
 
 const TERMS: &[&str] = &["ttl", "wait", "owner", "mode", "renew", "maxHold", "bind"];
 const TERMS_AND_KEYS: &[&str] = &[
@@ -21,7 +21,7 @@ const KEYS_EXAMPLE: &str = "[\"account/1\",\"account/2\"]";
 /// The options of an acquire.
 #[derive(Debug, Default)]
 pub(super) struct Terms {
-    pub(super) ask: Ask,
+    pub(super) ask: Options,
     /// Whether the lease ends with the caller's process.
     pub(super) is_bound: bool,
 }

@@ -9,13 +9,13 @@ use super::{
     reply::{Caller, Reply, TracedReply},
 };
 use crate::{
-    engine::{EngineError, Granted, Pending},
+    engine::{EngineError, Granted, WaiterHandle},
     frontend::Ended,
 };
 
 /// An acquire that was begun and is not answered. Dropped, it gives up its place.
 pub(super) struct Waiting {
-    pub(super) pending: Pending,
+    pub(super) pending: WaiterHandle,
     /// The end of the process that the lease is to be bound to.
     pub(super) process: Option<Ended>,
     pub(super) caller: Caller,

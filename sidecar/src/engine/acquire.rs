@@ -8,25 +8,25 @@ use pawl_lock::{
 };
 
 use super::{
-    Ask, EngineError, Keys, Limit,
-    acquisitions::{Acquisition, Progress, Several},
+    EngineError, Keys, Limit, Options,
     arena::Id,
     service::Service,
-    state::State,
+    state::EngineState,
+    waiters::{Progress, Several, Waiter},
 };
 
-impl State {
-    /// Begins an acquire. Afterwards [`super::acquisitions::Acquisitions::take_outcome`] has the answer, if no server had
+impl EngineState {
+    /// Begins an acquire. Afterwards [`super::waiters::Waiters::take_outcome`] has the answer, if no server had
     /// to be asked.
     pub(super) fn begin(
         &mut self,
         now: Instant,
         service: Rc<Service>,
         keys: Keys,
-        ask: Ask,
+        options: Options,
     ) -> Result<WaiterId, EngineError> {
         let settings = service.settings();
-        let checked = ask.check(&settings, service.backend.profile.min_ttl)?;
+        let checked = options.check(&settings, service.backend.profile.min_ttl)?;
         let (key, rest) = keys.in_reverse()?;
         for key in std::iter::once(&key).chain(&rest) {
             settings.admit(key)?;
@@ -39,19 +39,19 @@ impl State {
                 rest,
             })
         });
-        let waiter = self.acquisitions.next_waiter();
-        let id = self.acquisitions.insert(Acquisition {
+        let queued_as = self.waiters.next_waiter();
+        let id = self.waiters.insert(Waiter {
             service,
-            owner: ask.owner.unwrap_or_else(|| self.identity.clone()),
-            mode: ask.mode,
+            owner: options.owner.unwrap_or_else(|| self.identity.clone()),
+            mode: options.mode,
             renew: checked.renew,
-            attached: ask.attached,
+            attached: options.attached,
             ttl: checked.ttl,
             started: now,
             wait_until: now.saturating_add(checked.wait),
             max_hold: checked.max_hold,
             at,
-            waiter,
+            queued_as,
             queued: None,
             several,
             progress: Progress::Waiting(None),
@@ -63,7 +63,7 @@ impl State {
 
     fn check_limits(&self, service: &Service) -> Result<(), EngineError> {
         let max_waiters = service.settings.borrow().max_waiters as usize;
-        let (waiters, leases) = (self.acquisitions.len(), self.leases.len());
+        let (waiters, leases) = (self.waiters.len(), self.leases.len());
         for (limit, used, max) in [
             (Limit::MaxWaiters, service.waiters.get(), max_waiters),
             (Limit::Waiters, waiters, self.limits.waiters),
@@ -76,25 +76,25 @@ impl State {
         Ok(())
     }
 
-    /// Gives an acquisition to the slot that it is at.
+    /// Gives a waiter to the slot that it is at.
     pub(super) fn ask_slot(&mut self, id: WaiterId) {
-        if let Some(acquisition) = self.acquisitions.get_mut(id) {
-            let slot = acquisition.at;
-            acquisition.queued = self.slots.enter(slot);
-            self.slots.push(slot, Event::Acquire(acquisition.request()));
+        if let Some(waiter) = self.waiters.get_mut(id) {
+            let slot = waiter.at;
+            waiter.queued = self.slots.enter(slot);
+            self.slots.push(slot, Event::Acquire(waiter.for_slot()));
         }
     }
 
     /// A slot refused a waiter.
-    pub(super) fn refused(&mut self, slot: Id, waiter: WaiterId, refusal: Refusal) {
-        let id = self.acquisitions.answered(waiter);
-        let Some(acquisition) = self.acquisitions.get_mut(id) else {
+    pub(super) fn refused(&mut self, slot: Id, queued_as: WaiterId, refusal: Refusal) {
+        let id = self.waiters.answered(queued_as);
+        let Some(waiter) = self.waiters.get_mut(id) else {
             return;
         };
-        let Some(queued) = acquisition.queued.take() else {
+        let Some(queued) = waiter.queued.take() else {
             return;
         };
-        let service = Rc::clone(&acquisition.service);
+        let service = Rc::clone(&waiter.service);
         let error = match refusal {
             Refusal::Held { holder, retry_in } => {
                 let Some(key) = self.slots.get(slot).map(|entry| entry.key.clone()) else {
@@ -114,34 +114,34 @@ impl State {
         };
         self.slots.leave(slot, queued);
         self.give_back_taken(id);
-        self.acquisitions.finish(id, Err(error));
+        self.waiters.finish(id, Err(error));
     }
 
-    /// Ends an acquisition that waits, with an error.
+    /// Ends a waiter with an error.
     pub(super) fn fail(&mut self, id: WaiterId, error: EngineError) {
         self.stop_waiting(id);
         self.give_back_taken(id);
-        self.acquisitions.finish(id, Err(error));
+        self.waiters.finish(id, Err(error));
     }
 
     fn stop_waiting(&mut self, id: WaiterId) {
-        if let Some((slot, waiter, queued)) = self.acquisitions.stop_waiting(id) {
-            self.slots.push(slot, Event::Cancel(waiter));
+        if let Some((slot, queued_as, queued)) = self.waiters.stop_waiting(id) {
+            self.slots.push(slot, Event::Cancel(queued_as));
             self.slots.leave(slot, queued);
         }
     }
 
     /// Gives up the place of a caller that left, or the lease that it has not taken.
     pub(super) fn cancel(&mut self, now: Instant, id: WaiterId) {
-        if let Some(outcome) = self.acquisitions.take_outcome(id) {
+        if let Some(outcome) = self.waiters.take_outcome(id) {
             if let Ok(granted) = outcome {
                 self.give_up(now, &granted.lease_id);
             }
         } else {
             self.stop_waiting(id);
             self.give_back_taken(id);
-            if let Some(acquisition) = self.acquisitions.remove(id) {
-                acquisition.service.metrics.refused("cancelled");
+            if let Some(waiter) = self.waiters.remove(id) {
+                waiter.service.metrics.refused("cancelled");
             }
         }
         self.settle(now);
@@ -149,18 +149,18 @@ impl State {
 
     /// How many waiters are ahead; nothing for a try, which does not queue.
     pub(super) fn ahead(&self, id: WaiterId) -> Option<u32> {
-        let acquisition = self.acquisitions.get(id)?;
-        if acquisition.wait_until <= acquisition.started {
+        let waiter = self.waiters.get(id)?;
+        if waiter.wait_until <= waiter.started {
             return None;
         }
-        let entry = self.slots.get(acquisition.at)?;
-        entry.slot.ahead(acquisition.waiter)
+        let entry = self.slots.get(waiter.at)?;
+        entry.slot.ahead(waiter.queued_as)
     }
 
-    /// Ends every acquisition of a service, or all, with an error.
+    /// Ends every waiter of a service, or all, with an error.
     pub(super) fn fail_all(&mut self, of: Option<&Rc<Service>>, error: &EngineError) {
         // The newest first, so that no waiter is served because an older one left the queue.
-        for id in self.acquisitions.waiting(of) {
+        for id in self.waiters.waiting(of) {
             self.fail(id, error.clone());
         }
     }

@@ -12,10 +12,10 @@ use pawl_lock::{Instant, LossReason, PolicyName, slot::Event};
 use super::{
     Engine, EngineError,
     mailbox::Mailbox,
-    policy::{Phase, Policy, State as PolicyState},
+    policy::{Phase, Policy, PolicyState},
     service::{Opened, Service},
     settings::{BackendConfig, OpenError, Opener, Settings},
-    state::State,
+    state::EngineState,
     timers::Due,
 };
 use crate::metrics::Metrics;
@@ -79,7 +79,7 @@ impl Engine {
     }
 }
 
-impl State {
+impl EngineState {
     fn apply(
         &mut self,
         now: Instant,

@@ -49,7 +49,7 @@ pub enum EngineError {
         /// The field.
         field: Field,
         /// The problem with it.
-        problem: AskProblem,
+        problem: FieldProblem,
     },
     /// The policy does not allow this key.
     #[error("the policy {policy} does not allow the key {key}; it allows {}", allowed.join(", "))]
@@ -126,7 +126,7 @@ pub enum LeaseError {
         /// Always [`Field::Ttl`].
         field: Field,
         /// The problem with it.
-        problem: AskProblem,
+        problem: FieldProblem,
     },
     /// A limit is reached: too many renewals of this lease are under way.
     #[error("{}: at most {most}", limit.as_str())]
@@ -184,7 +184,7 @@ impl Field {
 
 /// The problem with a field.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
-pub enum AskProblem {
+pub enum FieldProblem {
     /// It is shorter than allowed.
     #[error("is shorter than {}ms", least.as_millis())]
     TooShort {

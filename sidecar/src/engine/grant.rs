@@ -6,49 +6,49 @@ use pawl_lock::{Instant, LossReason, lease::Grant, slot::WaiterId};
 
 use super::{
     EngineError, Granted, LeaseError, LeaseId, LeaseInfo,
-    acquisitions::Outcome,
     arena::Id,
-    leases::{Lease, Part, Parts},
+    leases::{Lease, LeasedKey, LeasedKeys},
     slots::{Belief, Holding},
-    state::State,
+    state::EngineState,
+    waiters::Outcome,
 };
 
 /// The retry time of a caller whose lease was lost before the answer.
 const RETRY: Duration = Duration::from_millis(500);
 
-impl State {
+impl EngineState {
     /// A slot granted its key to a waiter.
-    pub(super) fn granted(&mut self, now: Instant, slot: Id, waiter: WaiterId, grant: &Grant) {
-        let id = self.acquisitions.answered(waiter);
+    pub(super) fn granted(&mut self, now: Instant, slot: Id, queued_as: WaiterId, grant: &Grant) {
+        let id = self.waiters.answered(queued_as);
         let (lease, token) = (grant.lease, grant.token);
-        let acquisition = self.acquisitions.get_mut(id);
-        let waiting = acquisition.and_then(|acquisition| {
-            let queued = acquisition.queued.take()?;
-            Some((acquisition, queued))
+        let waiter = self.waiters.get_mut(id);
+        let waiting = waiter.and_then(|waiter| {
+            let queued = waiter.queued.take()?;
+            Some((waiter, queued))
         });
-        let Some((acquisition, queued)) = waiting else {
+        let Some((waiter, queued)) = waiting else {
             // Law 5: the caller left, or was refused, while the grant was on its way.
             self.slots.release_first(slot, lease);
             return;
         };
-        let newest = &acquisition.service.newest;
+        let newest = &waiter.service.newest;
         newest.set(newest.get().max(token));
         let Some(key) = self.slots.get(slot).map(|entry| entry.key.clone()) else {
             return;
         };
-        let part = Part {
+        let leased = LeasedKey {
             slot,
             lease,
             key,
             token,
         };
-        let Some(several) = &mut acquisition.several else {
+        let Some(several) = &mut waiter.several else {
             // The lease is counted in before the waiter is counted out, so that the slot is in use all the time.
-            self.complete(now, id, Parts::One(part));
+            self.complete(now, id, LeasedKeys::One(leased));
             self.slots.leave(slot, queued);
             return;
         };
-        several.taken.push(part);
+        several.taken.push(leased);
         let next = several.rest.pop();
         let is_first = several.taken.len() == 1;
         self.slots.hold(slot, lease, Holding::Taken(id));
@@ -64,53 +64,54 @@ impl State {
         }
     }
 
-    /// Makes the lease of an acquisition that has all of its keys, and answers it.
-    pub(super) fn complete(&mut self, now: Instant, id: WaiterId, parts: Parts) {
-        let Some(acquisition) = self.acquisitions.get(id) else {
+    /// Makes the lease of a waiter that has all of its keys, and answers it.
+    pub(super) fn complete(&mut self, now: Instant, id: WaiterId, keys: LeasedKeys) {
+        let Some(waiter) = self.waiters.get(id) else {
             return;
         };
         let lease = Lease {
-            service: Rc::clone(&acquisition.service),
-            owner: acquisition.owner.clone(),
-            mode: acquisition.mode,
-            renew: acquisition.renew,
-            ttl: acquisition.ttl,
+            service: Rc::clone(&waiter.service),
+            owner: waiter.owner.clone(),
+            mode: waiter.mode,
+            renew: waiter.renew,
+            ttl: waiter.ttl,
             granted: now,
             granted_at: self.clock.wall(),
-            parts,
+            keys,
             connections: Vec::new(),
             is_known: false,
             // The acquiring stream is one; streams of events that open and close count beside it.
-            attached: u32::from(acquisition.attached),
+            attached: u32::from(waiter.attached),
             is_bound: false,
             renewals: None,
             changes: None,
         };
-        let waited = now.saturating_since(acquisition.started);
+        let waited = now.saturating_since(waiter.started);
         let outcome = self.add_lease(now, lease, waited);
-        self.acquisitions.finish(id, outcome);
+        self.waiters.finish(id, outcome);
     }
 
     /// Enters a lease, and makes its grant. An error if one of its keys is lost already, because a dead lease is never
     /// granted.
     fn add_lease(&mut self, now: Instant, lease: Lease, waited: Duration) -> Outcome {
         let id = LeaseId::random();
-        for part in lease.parts.as_slice() {
-            self.slots.hold(part.slot, part.lease, Holding::Lease(id));
+        for leased in lease.keys.as_slice() {
+            self.slots
+                .hold(leased.slot, leased.lease, Holding::Lease(id));
         }
-        let Some(Belief { deadline, .. }) = self.slots.belief(now, &lease.parts) else {
-            for (slot, lease) in lease.parts.ids() {
+        let Some(Belief { deadline, .. }) = self.slots.belief(now, &lease.keys) else {
+            for (slot, lease) in lease.keys.ids() {
                 self.slots.release(slot, lease);
             }
             return Err(EngineError::LostWhileAcquiring {
-                key: lease.parts.as_slice()[0].key.clone(),
+                key: lease.keys.as_slice()[0].key.clone(),
                 reason: LossReason::Expired,
                 retry_after: RETRY,
             });
         };
-        self.slots.promise(&lease.parts, deadline);
+        self.slots.promise(&lease.keys, deadline);
         let policy = lease.service.settings.borrow().name.clone();
-        let (grants, mode, ttl) = (lease.parts.grants(), lease.mode, lease.ttl);
+        let (grants, mode, ttl) = (lease.keys.grants(), lease.mode, lease.ttl);
         self.leases.insert(id, lease);
         Ok(Granted {
             lease_id: id,

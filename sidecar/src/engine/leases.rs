@@ -36,7 +36,7 @@ pub(super) struct Lease {
     pub(super) ttl: Ttl,
     pub(super) granted: Instant,
     pub(super) granted_at: Wall,
-    pub(super) parts: Parts,
+    pub(super) keys: LeasedKeys,
     /// The connections that its grant was answered on, except those that were reset.
     pub(super) connections: Vec<Weak<()>>,
     /// Whether its owner has shown that it read the grant.
@@ -53,7 +53,7 @@ pub(super) struct Lease {
 
 /// One key of a lease.
 #[derive(Clone, Debug)]
-pub(super) struct Part {
+pub(super) struct LeasedKey {
     pub(super) slot: Id,
     pub(super) lease: LeaseRef,
     pub(super) key: Key,
@@ -62,30 +62,30 @@ pub(super) struct Part {
 
 /// The keys of a lease, in the order of their bytes.
 #[derive(Debug)]
-pub(super) enum Parts {
-    One(Part),
+pub(super) enum LeasedKeys {
+    One(LeasedKey),
     /// At least one.
-    Several(Box<[Part]>),
+    Several(Box<[LeasedKey]>),
 }
 
-impl Parts {
-    pub(super) fn as_slice(&self) -> &[Part] {
+impl LeasedKeys {
+    pub(super) fn as_slice(&self) -> &[LeasedKey] {
         match self {
-            Self::One(part) => std::slice::from_ref(part),
-            Self::Several(parts) => parts,
+            Self::One(leased) => std::slice::from_ref(leased),
+            Self::Several(keys) => keys,
         }
     }
 
     /// The slots of the keys, and the numbers that the slots know the lease by.
     pub(super) fn ids(&self) -> Vec<(Id, LeaseRef)> {
-        let parts = self.as_slice().iter();
-        parts.map(|part| (part.slot, part.lease)).collect()
+        let keys = self.as_slice().iter();
+        keys.map(|leased| (leased.slot, leased.lease)).collect()
     }
 
     pub(super) fn grants(&self) -> Vec<KeyGrant> {
-        let grant = |part: &Part| KeyGrant {
-            key: part.key.clone(),
-            token: part.token,
+        let grant = |leased: &LeasedKey| KeyGrant {
+            key: leased.key.clone(),
+            token: leased.token,
         };
         self.as_slice().iter().map(grant).collect()
     }
@@ -153,7 +153,7 @@ pub(super) struct Leases {
     last_renewal: u64,
     unconfirmed: HashMap<LeaseId, Unconfirmed>,
     /// The lease of each key in [`Unconfirmed::left`].
-    unconfirmed_parts: HashMap<(Id, LeaseRef), LeaseId>,
+    unconfirmed_keys: HashMap<(Id, LeaseRef), LeaseId>,
 }
 
 impl Leases {
@@ -213,8 +213,8 @@ impl Leases {
         let Some(lease) = self.alive.get_mut(id) else {
             return Err(self.ended.error(id));
         };
-        let parts = lease.parts.as_slice();
-        if lease.renewals() >= MAX_RENEWALS * parts.len() {
+        let keys = lease.keys.as_slice();
+        if lease.renewals() >= MAX_RENEWALS * keys.len() {
             return Err(LeaseError::Limit {
                 limit: Limit::Renewals,
                 most: MAX_RENEWALS as u64,
@@ -222,8 +222,8 @@ impl Leases {
             });
         }
         let count = lease.renewals.get_or_insert_default();
-        let mut begun = Vec::with_capacity(parts.len());
-        for part in parts {
+        let mut begun = Vec::with_capacity(keys.len());
+        for leased in keys {
             self.last_renewal += 1;
             let id = RenewId(self.last_renewal);
             let (sender, answer) = oneshot::channel();
@@ -233,8 +233,8 @@ impl Leases {
             };
             self.renewals.insert(id, renewal);
             begun.push(Begun {
-                slot: part.slot,
-                lease: part.lease,
+                slot: leased.slot,
+                lease: leased.lease,
                 id,
                 answer,
             });
@@ -265,17 +265,17 @@ impl Leases {
         let Some(lease) = self.alive.get(id) else {
             return self.ended.confirmed(id).map(|()| None);
         };
-        let left = lease.parts.ids();
-        self.unconfirmed_parts
-            .extend(left.iter().map(|part| (*part, *id)));
+        let left = lease.keys.ids();
+        self.unconfirmed_keys
+            .extend(left.iter().map(|leased| (*leased, *id)));
         let (answer, answers) = watch::channel(None);
         self.unconfirmed.insert(*id, Unconfirmed { left, answer });
         Ok(Some(answers))
     }
 
     /// Takes the backend's answer about one key of a released lease.
-    pub(super) fn confirmed(&mut self, now: Instant, part: (Id, LeaseRef), answer: Confirmation) {
-        let Some(id) = self.unconfirmed_parts.get(&part).copied() else {
+    pub(super) fn confirmed(&mut self, now: Instant, leased: (Id, LeaseRef), answer: Confirmation) {
+        let Some(id) = self.unconfirmed_keys.get(&leased).copied() else {
             return;
         };
         let Some(asked) = self.unconfirmed.get_mut(&id) else {
@@ -284,8 +284,8 @@ impl Leases {
         let end = match &answer {
             Confirmation::Unknown(_) => None,
             Confirmation::Released => {
-                self.unconfirmed_parts.remove(&part);
-                asked.left.retain(|left| *left != part);
+                self.unconfirmed_keys.remove(&leased);
+                asked.left.retain(|left| *left != leased);
                 if !asked.left.is_empty() {
                     return;
                 }
@@ -303,8 +303,8 @@ impl Leases {
     /// Forgets that a caller asked about a lease.
     fn forget_question(&mut self, id: &LeaseId) {
         let asked = self.unconfirmed.remove(id);
-        for part in asked.into_iter().flat_map(|asked| asked.left) {
-            self.unconfirmed_parts.remove(&part);
+        for leased in asked.into_iter().flat_map(|asked| asked.left) {
+            self.unconfirmed_keys.remove(&leased);
         }
     }
 
@@ -316,7 +316,7 @@ impl Leases {
             self.ended.len(),
             self.renewals.capacity(),
             self.unconfirmed.capacity(),
-            self.unconfirmed_parts.capacity(),
+            self.unconfirmed_keys.capacity(),
         ]
     }
 }

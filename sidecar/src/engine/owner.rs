@@ -11,7 +11,7 @@ use std::{
 use futures::future::{Either, FutureExt, select};
 use pawl_lock::{Instant, slot::Event};
 
-use super::{Engine, LeaseError, LeaseId, arena::Id, state::State};
+use super::{Engine, LeaseError, LeaseId, arena::Id, state::EngineState};
 
 /// A caller's connection: open for as long as this value lives.
 #[derive(Debug, Default)]
@@ -53,7 +53,7 @@ impl Engine {
         if lease.connections.is_empty()
             && !lease.is_known
             && state
-                .for_parts(id, |lease| Event::Orphaned { lease, since: now })
+                .for_keys(id, |lease| Event::Orphaned { lease, since: now })
                 .is_ok()
         {
             state.settle(now);
@@ -67,7 +67,7 @@ impl Engine {
         let mut state = self.state();
         let leases = state.leases.values();
         let orphans = leases.filter(|lease| !lease.has_living_owner());
-        let orphans: Vec<_> = orphans.flat_map(|lease| lease.parts.ids()).collect();
+        let orphans: Vec<_> = orphans.flat_map(|lease| lease.keys.ids()).collect();
         for (slot, lease) in orphans {
             state.slots.push(slot, Event::Orphaned { lease, since });
         }
@@ -95,21 +95,21 @@ impl Engine {
         let state = &mut *self.state();
         let lease = state.leases.get_mut(&id)?;
         lease.is_bound = true;
-        state.slots.bind(&lease.parts);
+        state.slots.bind(&lease.keys);
         state.calls.bind(bound.boxed_local());
         Ok(())
     }
 }
 
-impl State {
+impl EngineState {
     /// The slots with a lease whose owner is known to live.
     pub(super) fn slots_of_living_owners(&self) -> HashSet<Id> {
         let alive = self
             .leases
             .values()
             .filter(|lease| lease.has_living_owner());
-        let parts = alive.flat_map(|lease| lease.parts.as_slice());
-        parts.map(|part| part.slot).collect()
+        let keys = alive.flat_map(|lease| lease.keys.as_slice());
+        keys.map(|leased| leased.slot).collect()
     }
 
     /// Releases the leases whose processes ended.

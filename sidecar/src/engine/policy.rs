@@ -17,11 +17,11 @@ const SWITCH_RETRY: Duration = Duration::from_secs(1);
 #[derive(Debug)]
 pub struct Policy {
     name: PolicyName,
-    state: RefCell<State>,
+    state: RefCell<PolicyState>,
 }
 
 #[derive(Debug)]
-pub(super) struct State {
+pub(super) struct PolicyState {
     /// The newest settings that the engine accepted.
     pub(super) settings: Rc<Settings>,
     pub(super) phase: Phase,
@@ -61,7 +61,7 @@ impl Policy {
     pub(super) fn new(settings: Rc<Settings>, phase: Phase) -> Self {
         Self {
             name: settings.name.clone(),
-            state: RefCell::new(State { settings, phase }),
+            state: RefCell::new(PolicyState { settings, phase }),
         }
     }
 
@@ -99,7 +99,7 @@ impl Policy {
         self.state.borrow().settings.max_wait
     }
 
-    pub(super) fn state(&self) -> &RefCell<State> {
+    pub(super) fn state(&self) -> &RefCell<PolicyState> {
         &self.state
     }
 

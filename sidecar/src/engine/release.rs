@@ -2,9 +2,9 @@
 
 use pawl_lock::{Instant, LeaseRef, LossReason, slot::Event};
 
-use super::{LeaseError, LeaseId, arena::Id, ended::End, leases::Answers, state::State};
+use super::{LeaseError, LeaseId, arena::Id, ended::End, leases::Answers, state::EngineState};
 
-impl State {
+impl EngineState {
     /// Releases every key of a lease. With `confirm`, returns the backend's answers, and a lease that was released in this way
     /// before is no error. There are none if the backend has confirmed the release.
     pub(super) fn release(
@@ -17,18 +17,18 @@ impl State {
         if confirm && !self.leases.contains(id) {
             return Ok(answers);
         }
-        self.for_parts(id, |lease| Event::Release { lease, confirm })?;
+        self.for_keys(id, |lease| Event::Release { lease, confirm })?;
         self.settle(now);
         // A slot expires its leases before it handles an event, so a lease that had expired at `now` is closed as lost here.
         let lease = self.leases.close(now, id, End::Released)?;
-        for part in lease.parts.as_slice() {
-            self.slots.unhold(part.slot, part.lease);
+        for leased in lease.keys.as_slice() {
+            self.slots.unhold(leased.slot, leased.lease);
         }
         self.settle(now);
         Ok(answers)
     }
 
-    /// [`State::release`] for an owner that is gone.
+    /// [`EngineState::release`] for an owner that is gone.
     pub(super) fn give_up(&mut self, now: Instant, id: &LeaseId) {
         // An error means that the lease ended before.
         let _ = self.release(now, id, false);
@@ -45,8 +45,8 @@ impl State {
         let Ok(lease) = self.leases.close(now, &id, End::Lost(reason)) else {
             return;
         };
-        for part in lease.parts.as_slice() {
-            let (slot, lease) = (part.slot, part.lease);
+        for leased in lease.keys.as_slice() {
+            let (slot, lease) = (leased.slot, leased.lease);
             if (slot, lease) != lost {
                 let reason = LossReason::Sibling;
                 self.slots.push(slot, Event::Revoke { lease, reason });

@@ -10,9 +10,9 @@ use tokio::sync::oneshot;
 
 use super::{
     Field, LeaseError, LeaseId, LeaseInfo,
-    ask::check_ttl,
     leases::{Begun, Lease, Renewed},
-    state::State,
+    options::check_ttl,
+    state::EngineState,
 };
 
 /// A renewal that is under way, with one answer for each key.
@@ -21,7 +21,7 @@ pub(super) struct Renewing {
     pub(super) ttl: Option<Ttl>,
 }
 
-impl State {
+impl EngineState {
     /// Starts a renewal of every key of a lease.
     pub(super) fn renew(
         &mut self,
@@ -56,7 +56,7 @@ impl State {
         refusal: Option<RenewRefusal>,
     ) -> Result<LeaseInfo, LeaseError> {
         // Touched again, because the answers may have taken long to reach the caller's task.
-        self.for_parts(id, Event::Touch)?;
+        self.for_keys(id, Event::Touch)?;
         self.settle(now);
         let lease = self.leases.get_mut(id)?;
         match refusal {

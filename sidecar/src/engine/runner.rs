@@ -19,7 +19,7 @@ use tokio::task::JoinSet;
 use super::{
     Ending, Engine, EngineError, OnTerm, keeper,
     service::Service,
-    state::{Stage, State},
+    state::{EngineState, Stage},
     timers::Due,
 };
 
@@ -67,7 +67,7 @@ impl Engine {
         let mut state = self.state();
         tracing::info!(
             leases = state.leases.len(),
-            waiters = state.acquisitions.len(),
+            waiters = state.waiters.len(),
             ?grace,
             ?on_term,
             "draining the locks"
@@ -182,7 +182,7 @@ fn poll_timer(
     rang
 }
 
-impl State {
+impl EngineState {
     /// Passes the events of the backends on to their slots.
     fn read_mail(&mut self) {
         let services: Vec<_> = self

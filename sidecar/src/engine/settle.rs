@@ -11,11 +11,11 @@ use super::{
     arena::Id,
     call::{self, Answered},
     slots::Holding,
-    state::{Stage, State},
+    state::{EngineState, Stage},
     timers::Due,
 };
 
-impl State {
+impl EngineState {
     /// Gives the listed events to their slots and carries out the answers, until nothing is left to do. It ends, because
     /// each event leads to a bounded number of others.
     pub(super) fn settle(&mut self, now: Instant) {
@@ -78,8 +78,8 @@ impl State {
             (Some(Holding::Lease(id)), LeaseChange::Renewed { .. } | LeaseChange::Uncertain) => {
                 self.publish(now, id);
             }
-            (Some(Holding::Taken(acquisition)), LeaseChange::Lost(reason)) => {
-                self.taken_was_lost(acquisition, (slot, lease), reason);
+            (Some(Holding::Taken(waiter)), LeaseChange::Lost(reason)) => {
+                self.taken_was_lost(waiter, (slot, lease), reason);
             }
             (Some(Holding::Taken(_)), LeaseChange::Renewed { .. } | LeaseChange::Uncertain)
             | (None, _) => {}
@@ -91,7 +91,7 @@ impl State {
         while let Some(due) = self.timers.take_due(now) {
             match due {
                 Due::Slot(id) => self.slots.tick(id),
-                Due::Taken(acquisition) => self.keep_taken(now, acquisition),
+                Due::Taken(waiter) => self.keep_taken(now, waiter),
                 Due::Switch(policy) => self.end_switch(now, &policy),
                 Due::Drain => self.end_leases(),
                 Due::Stop => self.stage = Stage::Stopped,

@@ -9,12 +9,12 @@ use pawl_lock::{
 };
 
 use super::{
-    AskProblem, Engine, EngineError, Field, HolderInfo, KeyInfo, KeyRow, LeaseRow, MAX_LISTED,
+    Engine, EngineError, Field, FieldProblem, HolderInfo, KeyInfo, KeyRow, LeaseRow, MAX_LISTED,
     Policy, PolicyView,
     arena::Id,
     service::Service,
     slots::{Entry, Holding},
-    state::State,
+    state::EngineState,
 };
 use crate::metrics::Operation;
 
@@ -63,7 +63,7 @@ impl Engine {
         if token > service.newest.get().max(self.newest_elsewhere()) {
             return Err(EngineError::Invalid {
                 field: Field::FencingToken,
-                problem: AskProblem::NeverGranted,
+                problem: FieldProblem::NeverGranted,
             });
         }
         let call = service.backend.backend.fence(key, token);
@@ -119,7 +119,7 @@ fn holder_info(holder: Holder) -> HolderInfo {
     }
 }
 
-impl State {
+impl EngineState {
     /// The state of a key that a lease of this sidecar holds; nothing if none does.
     fn local(&self, now: Instant, service: &Service, key: &Key) -> Option<KeyInfo> {
         let slot = *service.slots.borrow().get(key)?;

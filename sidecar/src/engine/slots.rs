@@ -18,7 +18,7 @@ use pawl_lock::{
 use super::{
     EngineError, LeaseId, Limit,
     arena::{Arena, Id},
-    leases::Parts,
+    leases::LeasedKeys,
     mailbox::Bell,
     service::Service,
     tally::{LeaseCount, Tally, WaiterCount},
@@ -46,15 +46,8 @@ pub(super) struct Entry {
 pub(super) enum Holding {
     /// An application's lease.
     Lease(LeaseId),
-    /// An acquisition that still waits for other keys.
+    /// A waiter that still waits for other keys.
     Taken(WaiterId),
-}
-
-/// A slot's lease that has an owner.
-#[derive(Debug)]
-struct Held {
-    holding: Holding,
-    _count: LeaseCount,
 }
 
 /// The state of a lease over all its keys.
@@ -71,7 +64,7 @@ pub(super) struct Belief {
 pub(super) struct Slots {
     entries: Arena<Entry>,
     /// The owners of the slots' leases. A lease without an entry has no owner.
-    held: HashMap<(Id, LeaseRef), Held>,
+    held: HashMap<(Id, LeaseRef), (Holding, LeaseCount)>,
     events: VecDeque<(Id, Event)>,
     /// Slots that lost a lease or a waiter, and may have no user left.
     left: Vec<Id>,
@@ -215,11 +208,8 @@ impl Slots {
         };
         self.held
             .entry((slot, lease))
-            .and_modify(|held| held.holding = holding)
-            .or_insert_with(|| Held {
-                holding,
-                _count: entry.tally.add_lease(),
-            });
+            .and_modify(|held| held.0 = holding)
+            .or_insert_with(|| (holding, entry.tally.add_lease()));
     }
 
     /// Removes a lease from the count, if it has an owner.
@@ -231,14 +221,14 @@ impl Slots {
 
     /// The owner of a slot's lease.
     pub(super) fn holding(&self, slot: Id, lease: LeaseRef) -> Option<Holding> {
-        self.held.get(&(slot, lease)).map(|held| held.holding)
+        self.held.get(&(slot, lease)).map(|(holding, _)| *holding)
     }
 
     /// The state of a lease at `now`. Returns `None` if any of its keys is lost.
-    pub(super) fn belief(&self, now: Instant, parts: &Parts) -> Option<Belief> {
+    pub(super) fn belief(&self, now: Instant, keys: &LeasedKeys) -> Option<Belief> {
         let mut whole: Option<Belief> = None;
-        for part in parts.as_slice() {
-            let view = self.get(part.slot)?.slot.lease(now, part.lease)?;
+        for leased in keys.as_slice() {
+            let view = self.get(leased.slot)?.slot.lease(now, leased.lease)?;
             let is_uncertain = match view.state {
                 LeaseState::Held => false,
                 LeaseState::Uncertain => true,
@@ -255,28 +245,28 @@ impl Slots {
     }
 
     /// Records at each key of a lease the deadline that its owner receives (law 13).
-    pub(super) fn promise(&mut self, parts: &Parts, until: Deadline) {
-        for part in parts.as_slice() {
-            if let Some(entry) = self.entries.get_mut(part.slot) {
-                entry.slot.record_promise(part.lease, until);
+    pub(super) fn promise(&mut self, keys: &LeasedKeys, until: Deadline) {
+        for leased in keys.as_slice() {
+            if let Some(entry) = self.entries.get_mut(leased.slot) {
+                entry.slot.record_promise(leased.lease, until);
             }
         }
     }
 
     /// Notes at each key of a lease that the process of its owner is watched.
-    pub(super) fn bind(&mut self, parts: &Parts) {
-        for part in parts.as_slice() {
-            if let Some(entry) = self.entries.get_mut(part.slot) {
-                entry.slot.bind(part.lease);
+    pub(super) fn bind(&mut self, keys: &LeasedKeys) {
+        for leased in keys.as_slice() {
+            if let Some(entry) = self.entries.get_mut(leased.slot) {
+                entry.slot.bind(leased.lease);
             }
         }
     }
 
     /// Ends the attachment of keys that were taken while others were waited for.
-    pub(super) fn detach(&mut self, now: Instant, parts: &Parts) {
-        for part in parts.as_slice() {
-            if let Some(entry) = self.entries.get_mut(part.slot) {
-                entry.slot.attach(now, part.lease, false);
+    pub(super) fn detach(&mut self, now: Instant, keys: &LeasedKeys) {
+        for leased in keys.as_slice() {
+            if let Some(entry) = self.entries.get_mut(leased.slot) {
+                entry.slot.attach(now, leased.lease, false);
             }
         }
     }

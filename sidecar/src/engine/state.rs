@@ -1,7 +1,7 @@
-//! The engine's state: three owners ([`Acquisitions`], [`Leases`], [`Slots`]), each with the counts of its own.
+//! The engine's state: three owners ([`Waiters`], [`Leases`], [`Slots`]), each with the counts of its own.
 //!
 //! The owners know nothing of each other. The files beside this one, one a concern, carry out what concerns several of
-//! them, and [`State::settle`] gives the slots their events.
+//! them, and [`EngineState::settle`] gives the slots their events.
 
 use std::{collections::BTreeMap, rc::Rc, sync::Arc};
 
@@ -9,19 +9,19 @@ use pawl_kit::clock::Clock;
 use pawl_lock::{Owner, PolicyName, slot::Action};
 
 use super::{
-    EngineError, Limits, acquisitions::Acquisitions, call::Calls, ending::OnTerm, leases::Leases,
-    mailbox::Bell, policy::Policy, service::Service, slots::Slots, timers::Timers,
+    EngineError, Limits, call::Calls, ending::OnTerm, leases::Leases, mailbox::Bell,
+    policy::Policy, service::Service, slots::Slots, timers::Timers, waiters::Waiters,
 };
 
 /// The engine's state. Methods take `now`, which their caller read from the clock after its last wait.
 #[derive(Debug)]
-pub(super) struct State {
+pub(super) struct EngineState {
     pub(super) clock: Clock,
     /// The owner of leases whose caller names none.
     pub(super) identity: Owner,
     pub(super) limits: Limits,
     pub(super) policies: BTreeMap<PolicyName, Rc<Policy>>,
-    pub(super) acquisitions: Acquisitions,
+    pub(super) waiters: Waiters,
     pub(super) leases: Leases,
     pub(super) slots: Slots,
     pub(super) timers: Timers,
@@ -45,14 +45,14 @@ pub(super) enum Stage {
     Stopped,
 }
 
-impl State {
+impl EngineState {
     pub(super) fn new(clock: Clock, identity: Owner, limits: Limits, bell: Arc<Bell>) -> Self {
         Self {
             clock,
             identity,
             limits,
             policies: BTreeMap::new(),
-            acquisitions: Acquisitions::default(),
+            waiters: Waiters::default(),
             leases: Leases::default(),
             slots: Slots::new(limits.keys, Arc::clone(&bell)),
             timers: Timers::new(Arc::clone(&bell)),

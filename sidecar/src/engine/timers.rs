@@ -11,7 +11,7 @@ use super::{arena::Id, mailbox::Bell};
 pub(super) enum Due {
     /// A slot's tick.
     Slot(Id),
-    /// The renewal of the keys that an acquisition has taken while it waits for others.
+    /// The renewal of the keys that a waiter has taken while it waits for others.
     Taken(WaiterId),
     /// The end of the grace that a policy's old backend has.
     Switch(PolicyName),

@@ -3,25 +3,27 @@
 use pawl_lock::{Instant, LeaseRef, LossReason, slot::Event};
 use tokio::sync::watch;
 
-use super::{LeaseError, LeaseEvent, LeaseEvents, LeaseId, LeaseInfo, slots::Belief, state::State};
+use super::{
+    LeaseError, LeaseEvent, LeaseEvents, LeaseId, LeaseInfo, slots::Belief, state::EngineState,
+};
 
-impl State {
+impl EngineState {
     /// A lease as it is at `now`.
     pub(super) fn touch(&mut self, now: Instant, id: &LeaseId) -> Result<LeaseInfo, LeaseError> {
-        self.for_parts(id, Event::Touch)?;
+        self.for_keys(id, Event::Touch)?;
         self.settle(now);
         self.info(now, id)
     }
 
     /// Lists an event for each key of a lease.
-    pub(super) fn for_parts(
+    pub(super) fn for_keys(
         &mut self,
         id: &LeaseId,
         event: impl Fn(LeaseRef) -> Event,
     ) -> Result<(), LeaseError> {
         let lease = self.leases.get(id)?;
-        for part in lease.parts.as_slice() {
-            self.slots.push(part.slot, event(part.lease));
+        for leased in lease.keys.as_slice() {
+            self.slots.push(leased.slot, event(leased.lease));
         }
         Ok(())
     }
@@ -30,15 +32,15 @@ impl State {
     pub(super) fn info(&mut self, now: Instant, id: &LeaseId) -> Result<LeaseInfo, LeaseError> {
         let lease = self.leases.get(id)?;
         // A lease that is over at `now` was removed by the events that were settled at this `now`.
-        let Some(belief) = self.slots.belief(now, &lease.parts) else {
+        let Some(belief) = self.slots.belief(now, &lease.keys) else {
             return Err(LeaseError::Lost {
                 reason: LossReason::Expired,
             });
         };
-        self.slots.promise(&lease.parts, belief.deadline);
+        self.slots.promise(&lease.keys, belief.deadline);
         Ok(LeaseInfo {
             policy: lease.service.settings.borrow().name.clone(),
-            grants: lease.parts.grants(),
+            grants: lease.keys.grants(),
             owner: lease.owner.clone(),
             mode: lease.mode,
             renew: lease.renew,
@@ -57,7 +59,7 @@ impl State {
         now: Instant,
         id: &LeaseId,
     ) -> Result<LeaseEvents, LeaseError> {
-        self.for_parts(id, Event::Touch)?;
+        self.for_keys(id, Event::Touch)?;
         self.settle(now);
         let lease = self.leases.get_mut(id)?;
         let changes = lease
@@ -77,7 +79,7 @@ impl State {
         let Some(changes) = &lease.changes else {
             return;
         };
-        let Some(belief) = self.slots.belief(now, &lease.parts) else {
+        let Some(belief) = self.slots.belief(now, &lease.keys) else {
             return;
         };
         let Belief {
@@ -85,7 +87,7 @@ impl State {
             is_uncertain,
         } = belief;
         if lease.attached > 0 {
-            self.slots.promise(&lease.parts, deadline);
+            self.slots.promise(&lease.keys, deadline);
         }
         changes.send_replace(Some(if is_uncertain {
             LeaseEvent::Uncertain { deadline }
@@ -110,7 +112,7 @@ impl State {
         };
         let is_attached = lease.attached > 0;
         if (before > 0) != is_attached {
-            self.for_parts(id, |lease| Event::Attach { lease, is_attached })?;
+            self.for_keys(id, |lease| Event::Attach { lease, is_attached })?;
             self.settle(now);
         }
         self.leases.get(id).map(|_| ())

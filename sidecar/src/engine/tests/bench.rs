@@ -34,8 +34,9 @@ use tokio::{sync::Notify, task::LocalSet};
 use crate::{
     backend::memory::{Memory, MemoryStore},
     engine::{
-        Applied, Ask, BackendConfig, Config, Ending, Engine, EngineError, EngineFailure, Granted,
-        Limits, OnTerm, OpenError, Opener, Origin, Pending, Policy, PolicySelector, Settings,
+        Applied, BackendConfig, Config, Ending, Engine, EngineError, EngineFailure, Granted,
+        Limits, OnTerm, OpenError, Opener, Options, Origin, Policy, PolicySelector, Settings,
+        WaiterHandle,
     },
     metrics::{Metrics, Operation},
     policy,
@@ -236,10 +237,10 @@ pub(super) fn key(text: &str) -> Key {
 }
 
 /// An ask that waits this long.
-pub(super) fn wait(seconds: u64) -> Ask {
-    Ask {
+pub(super) fn wait(seconds: u64) -> Options {
+    Options {
         wait: Some(Duration::from_secs(seconds)),
-        ..Ask::default()
+        ..Options::default()
     }
 }
 
@@ -342,22 +343,26 @@ impl Bench {
         self.engine.policy(PolicySelector::Named("p")).unwrap()
     }
 
-    pub(super) fn begin(&self, name: &str, ask: Ask) -> Result<Pending, EngineError> {
+    pub(super) fn begin(&self, name: &str, ask: Options) -> Result<WaiterHandle, EngineError> {
         self.engine.begin(&self.policy(), key(name), ask)
     }
 
-    pub(super) fn begin_several(&self, names: &[&str], ask: Ask) -> Result<Pending, EngineError> {
+    pub(super) fn begin_several(
+        &self,
+        names: &[&str],
+        ask: Options,
+    ) -> Result<WaiterHandle, EngineError> {
         let keys: Vec<Key> = names.iter().map(|name| key(name)).collect();
         self.engine.begin(&self.policy(), keys, ask)
     }
 
     /// A lease that is granted at once.
     pub(super) fn grant(&self, name: &str) -> Granted {
-        self.try_now(name, Ask::default()).unwrap()
+        self.try_now(name, Options::default()).unwrap()
     }
 
     /// The answer to an ask that is answered at once.
-    pub(super) fn try_now(&self, name: &str, ask: Ask) -> Result<Granted, EngineError> {
+    pub(super) fn try_now(&self, name: &str, ask: Options) -> Result<Granted, EngineError> {
         now(&mut self.begin(name, ask)?).expect("the answer is there at the first poll")
     }
 

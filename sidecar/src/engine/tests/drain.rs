@@ -6,7 +6,7 @@ use pawl_lock::LossReason;
 
 use super::bench::{Answer, Bench, now, settings, turns, wait};
 use crate::{
-    engine::{Ask, Connected, EngineError, LeaseError, LeaseEvent, Limits, OnTerm},
+    engine::{Connected, EngineError, LeaseError, LeaseEvent, Limits, OnTerm, Options},
     metrics::Operation,
 };
 
@@ -53,7 +53,7 @@ fn a_drain_releases_every_hold_and_answers_every_caller() {
         turns().await;
         assert!(matches!(now(&mut waiter), Some(Err(EngineError::Draining))));
         assert!(matches!(
-            bench.begin("c", Ask::default()),
+            bench.begin("c", Options::default()),
             Err(EngineError::Draining)
         ));
         bench.pass(AN_APPLICATION_MAY_LIVE).await;
@@ -178,7 +178,7 @@ fn leases_live_on_for_the_grace_of_the_drain() {
         turns().await;
         assert!(matches!(now(&mut waiter), Some(Err(EngineError::Draining))));
         assert!(matches!(
-            bench.begin("c", Ask::default()),
+            bench.begin("c", Options::default()),
             Err(EngineError::Draining)
         ));
         bench.pass_secs(4).await;

@@ -7,7 +7,7 @@ use pawl_lock::lease::Mode;
 use proptest::{collection::vec, prelude::*};
 
 use super::bench::{Bench, now, on_bench, settings, turns};
-use crate::engine::{Ask, Granted, Pending, PolicySelector};
+use crate::engine::{Granted, Options, PolicySelector, WaiterHandle};
 
 const SPECS: [&str; 4] = [
     "{backend: {memory: {}}, lease: {ttl: 10s}}",
@@ -62,7 +62,7 @@ fn step() -> impl Strategy<Value = Step> {
 /// The callers of a run.
 #[derive(Default)]
 struct Callers {
-    waiting: Vec<Pending>,
+    waiting: Vec<WaiterHandle>,
     granted: Vec<Granted>,
 }
 
@@ -90,7 +90,7 @@ impl Callers {
                 ttl,
                 wait,
             } => {
-                let ask = Ask {
+                let ask = Options {
                     ttl: Some(Duration::from_secs(ttl)),
                     wait: Some(Duration::from_secs(wait)),
                     mode: if is_shared {
@@ -98,7 +98,7 @@ impl Callers {
                     } else {
                         Mode::Exclusive
                     },
-                    ..Ask::default()
+                    ..Options::default()
                 };
                 if bench.engine.policy(PolicySelector::Named("p")).is_err() {
                     return;
@@ -194,11 +194,11 @@ proptest! {
 #[test]
 fn a_waiter_behind_another_is_not_served_by_a_removed_policy() {
     on_bench(SPECS[0], async |bench| {
-        let ask = |mode, ttl| Ask {
+        let ask = |mode, ttl| Options {
             mode,
             ttl: Some(Duration::from_secs(ttl)),
             wait: Some(Duration::from_secs(9)),
-            ..Ask::default()
+            ..Options::default()
         };
         let held = bench.try_now("a", ask(Mode::Shared, 10)).unwrap();
         let mut first = bench.begin("a", ask(Mode::Exclusive, 10)).unwrap();

@@ -9,7 +9,7 @@ use pawl_lock::{
 
 use super::bench::{Answer, Gate, now, on_bench, turns, wait};
 use crate::{
-    engine::{Ask, EngineError, LeaseError},
+    engine::{EngineError, LeaseError, Options},
     metrics::Operation,
 };
 
@@ -19,7 +19,7 @@ const SPEC: &str = "{backend: {memory: {}}, lease: {ttl: 3s, retain: 0s}}";
 fn a_call_without_an_answer_grants_nothing_and_is_compensated() {
     on_bench(SPEC, async |bench| {
         bench.script.set(Operation::Acquire, Answer::Swallow);
-        let mut asked = bench.begin("a", Ask::default()).unwrap();
+        let mut asked = bench.begin("a", Options::default()).unwrap();
         bench.pass(Duration::from_millis(1_100)).await;
         let Some(Err(EngineError::Backend { error, .. })) = now(&mut asked) else {
             panic!("an answer that did not come in time is an error");
@@ -101,7 +101,7 @@ fn a_suspended_process_answers_lost_first() {
 #[test]
 fn a_grant_that_is_fetched_too_late_is_no_grant() {
     on_bench(SPEC, async |bench| {
-        let mut asked = bench.begin("a", Ask::default()).unwrap();
+        let mut asked = bench.begin("a", Options::default()).unwrap();
         bench.leap(Duration::from_hours(1));
         let answer = now(&mut asked).unwrap();
         assert!(
@@ -116,7 +116,7 @@ fn a_failing_backend_is_logged_once_and_retried_with_a_backoff_until_it_recovers
     on_bench(SPEC, async |bench| {
         let down = Answer::Fail(Category::Connection, Outcome::NotApplied);
         bench.script.set_all(&down);
-        let failed = bench.try_now("a", Ask::default()).unwrap_err();
+        let failed = bench.try_now("a", Options::default()).unwrap_err();
         let EngineError::Backend { retry_after, .. } = &failed else {
             panic!("{failed}");
         };
@@ -135,7 +135,7 @@ fn a_failing_backend_is_logged_once_and_retried_with_a_backoff_until_it_recovers
             "a backend that is down makes no pod unready"
         );
         for _ in 0..100 {
-            let _ = bench.try_now("a", Ask::default());
+            let _ = bench.try_now("a", Options::default());
         }
         bench.pass_secs(60).await;
         let checks = bench.script.calls(Operation::Check) - before;
@@ -186,7 +186,7 @@ fn every_kind_of_failure_is_counted() {
                 .script
                 .set(Operation::Acquire, Answer::Fail(category, outcome));
             let failed = bench
-                .try_now(category.as_str(), Ask::default())
+                .try_now(category.as_str(), Options::default())
                 .unwrap_err();
             assert_eq!(failed.backend(), Some(category));
             let line = format!(

@@ -11,7 +11,7 @@ use pawl_lock::{
 
 use super::bench::{Answer, Bench, key, now, on_bench, settings, turns, wait};
 use crate::{
-    engine::{Ask, Connected, EngineError, LeaseError, LeaseEvent, LeaseId, Limit, Limits},
+    engine::{Connected, EngineError, LeaseError, LeaseEvent, LeaseId, Limit, Limits, Options},
     metrics::Operation,
 };
 
@@ -66,7 +66,7 @@ fn no_hold_is_retained_without_notifications() {
 fn a_held_key_is_refused_to_a_try_and_handed_to_the_waiter_on_release() {
     on_bench(SPEC, async |bench| {
         let first = bench.grant("a");
-        let refused = bench.try_now("a", Ask::default()).unwrap_err();
+        let refused = bench.try_now("a", Options::default()).unwrap_err();
         assert!(matches!(refused, EngineError::Held { .. }), "{refused}");
         let mut waiter = bench.begin("a", wait(5)).unwrap();
         assert!(now(&mut waiter).is_none());
@@ -103,9 +103,9 @@ fn waiter_count(bench: &super::bench::Bench) -> u64 {
 fn an_auto_renewed_lease_lives_on_and_a_manual_one_does_not() {
     on_bench(SPEC, async |bench| {
         let auto = bench.grant("auto");
-        let manual = Ask {
+        let manual = Options {
             renew: Some(Renew::Manual),
-            ..Ask::default()
+            ..Options::default()
         };
         let manual = bench.try_now("manual", manual).unwrap();
         bench.pass_secs(2).await;
@@ -205,7 +205,7 @@ fn a_lease_over_many_keys_may_have_several_renewals_under_way() {
     on_bench(SPEC, async |bench| {
         let names: Vec<String> = (0..64).map(|n| format!("k/{n}")).collect();
         let names: Vec<&str> = names.iter().map(String::as_str).collect();
-        let lease = now(&mut bench.begin_several(&names, Ask::default()).unwrap());
+        let lease = now(&mut bench.begin_several(&names, Options::default()).unwrap());
         let lease = lease.unwrap().unwrap().lease_id;
         bench.script.set(Operation::Renew, Answer::Silence);
         let longer = Some(Duration::from_secs(9));
@@ -341,9 +341,9 @@ fn only_a_lease_without_a_sign_of_life_ends_after_ten_minutes() {
         let bound = bench.grant("bound").lease_id;
         let gone = std::future::pending();
         bench.engine.release_when(&bound, gone).unwrap();
-        let ask = Ask {
+        let ask = Options {
             attached: true,
-            ..Ask::default()
+            ..Options::default()
         };
         let stream = bench.try_now("stream", ask).unwrap().lease_id;
         for _ in 0..4 {
@@ -369,9 +369,9 @@ fn loss(bench: &Bench, lease: &LeaseId) -> Option<LossReason> {
 #[test]
 fn a_lease_with_a_max_hold_of_its_own_has_no_idle_limit_by_default() {
     on_bench(UNLIMITED, async |bench| {
-        let ask = Ask {
+        let ask = Options {
             max_hold: Some(Duration::from_mins(20)),
-            ..Ask::default()
+            ..Options::default()
         };
         let lease = bench.try_now("a", ask).unwrap().lease_id;
         pass_mins(&bench, 19).await;
@@ -385,9 +385,9 @@ fn a_lease_with_a_max_hold_of_its_own_has_no_idle_limit_by_default() {
 fn a_look_at_the_events_does_not_end_the_attachment_of_the_acquiring_stream() {
     let spec = "{backend: {memory: {}}, lease: {ttl: 2s, idle: 4s}}";
     on_bench(spec, async |bench| {
-        let ask = Ask {
+        let ask = Options {
             attached: true,
-            ..Ask::default()
+            ..Options::default()
         };
         let stream = bench.try_now("a", ask).unwrap().lease_id;
         drop(bench.engine.attach(&stream).unwrap());
@@ -399,14 +399,14 @@ fn a_look_at_the_events_does_not_end_the_attachment_of_the_acquiring_stream() {
 #[test]
 fn shared_leases_live_side_by_side_and_keep_an_exclusive_one_out() {
     on_bench(SPEC, async |bench| {
-        let shared = Ask {
+        let shared = Options {
             mode: Mode::Shared,
-            ..Ask::default()
+            ..Options::default()
         };
         let first = bench.try_now("a", shared.clone()).unwrap();
         let second = bench.try_now("a", shared).unwrap();
         assert_ne!(first.grants[0].token, second.grants[0].token);
-        assert!(bench.try_now("a", Ask::default()).is_err());
+        assert!(bench.try_now("a", Options::default()).is_err());
         let info = bench
             .engine
             .inspect(&bench.policy(), &key("a"))

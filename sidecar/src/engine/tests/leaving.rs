@@ -11,7 +11,7 @@ use std::{
 };
 
 use super::bench::{Answer, Gate, now, on_bench, settings, turns, wait};
-use crate::{engine::Ask, metrics::Operation};
+use crate::{engine::Options, metrics::Operation};
 
 const SPEC: &str = "{backend: {memory: {}}, lease: {ttl: 3s, retain: 0s}}";
 
@@ -24,7 +24,7 @@ fn waiters_for_a_held_key_have_a_place_in_the_queue() {
         bench.script.set(Operation::Acquire, late);
         let mut first = bench.begin("a", wait(9)).unwrap();
         let second = bench.begin("a", wait(9)).unwrap();
-        let mut a_try = bench.begin("b", Ask::default()).unwrap();
+        let mut a_try = bench.begin("b", Options::default()).unwrap();
         turns().await;
         assert_eq!(first.ahead(), None, "the key may be free");
         assert_eq!((second.ahead(), a_try.ahead()), (Some(1), None));
@@ -35,7 +35,10 @@ fn waiters_for_a_held_key_have_a_place_in_the_queue() {
         let other = bench.another();
         other.apply(vec![settings("p", "{backend: {memory: {}}}")]);
         let engine = other.start();
-        let (waits, tries) = (other.begin("a", wait(9)), other.begin("a", Ask::default()));
+        let (waits, tries) = (
+            other.begin("a", wait(9)),
+            other.begin("a", Options::default()),
+        );
         let (waits, tries) = (waits.unwrap(), tries.unwrap());
         turns().await;
         assert_eq!((waits.ahead().is_some(), tries.ahead()), (true, None));
@@ -80,7 +83,7 @@ fn a_grant_that_raced_is_released() {
 #[test]
 fn a_grant_that_is_never_fetched_is_released() {
     on_bench(SPEC, async |bench| {
-        drop(bench.begin("a", Ask::default()).unwrap());
+        drop(bench.begin("a", Options::default()).unwrap());
         turns().await;
         assert_eq!(bench.holders("a").await, 0);
 
@@ -125,7 +128,7 @@ fn ten_thousand_waiters_leave_no_state_behind() {
         turns().await;
         assert_eq!(bench.slots(), 1, "the lease of the second lives");
         let state = bench.engine.state();
-        assert!(state.acquisitions.is_empty());
+        assert!(state.waiters.is_empty());
     });
 }
 

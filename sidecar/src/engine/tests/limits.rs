@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::bench::{Bench, key, now, on_bench, settings, turns, wait};
-use crate::engine::{Ask, AskProblem, EngineError, Field, Limit, Limits, PolicySelector};
+use crate::engine::{EngineError, Field, FieldProblem, Limit, Limits, Options, PolicySelector};
 
 fn limit(error: EngineError) -> (Limit, u64) {
     match error {
@@ -21,10 +21,10 @@ fn keys_that_are_held_are_bounded_and_retained_holds_make_room() {
             bench.engine.release(&used, false).await.unwrap();
             let first = bench.grant("a");
             let _second = bench.grant("b");
-            let refused = bench.try_now("c", Ask::default()).unwrap_err();
+            let refused = bench.try_now("c", Options::default()).unwrap_err();
             assert_eq!(limit(refused), (Limit::MaxHeld, 2));
             assert!(matches!(
-                bench.try_now("a", Ask::default()),
+                bench.try_now("a", Options::default()),
                 Err(EngineError::Held { .. })
             ));
             bench.engine.release(&first.lease_id, false).await.unwrap();
@@ -73,11 +73,11 @@ fn the_sidecar_has_bounds_of_its_own() {
     bench.run(async |bench| {
         let _first = bench.grant("a");
         let second = bench.grant("b");
-        let refused = bench.try_now("c", Ask::default()).unwrap_err();
+        let refused = bench.try_now("c", Options::default()).unwrap_err();
         assert_eq!(limit(refused), (Limit::Leases, 2));
         bench.engine.give_up(&second.lease_id);
         let _waiting = bench.begin("a", wait(9)).unwrap();
-        let refused = bench.try_now("c", Ask::default()).unwrap_err();
+        let refused = bench.try_now("c", Options::default()).unwrap_err();
         assert_eq!(limit(refused), (Limit::Waiters, 1));
     });
 }
@@ -131,7 +131,7 @@ fn sizes(bench: &Bench) -> Vec<usize> {
         spare.capacity(),
     ];
     [
-        state.acquisitions.sizes(),
+        state.waiters.sizes(),
         state.leases.sizes(),
         state.slots.sizes(),
         others.to_vec(),
@@ -144,45 +144,45 @@ fn the_policy_bounds_the_options_of_an_acquire() {
     let spec = "{backend: {memory: {}}, lease: {ttl: 1s, maxTtl: 5s, maxHold: 8s}, acquire: {wait: 1s, maxWait: 3s}}";
     on_bench(spec, async |bench| {
         let seconds = Duration::from_secs;
-        let problem = |ask: Ask| match bench.begin("a", ask) {
+        let problem = |ask: Options| match bench.begin("a", ask) {
             Err(EngineError::Invalid { field, problem }) => (field, problem),
             other => panic!("{other:?}"),
         };
-        let ttl = |ttl| Ask {
+        let ttl = |ttl| Options {
             ttl: Some(ttl),
-            ..Ask::default()
+            ..Options::default()
         };
         let most = seconds(5);
         assert_eq!(
             problem(ttl(seconds(6))),
-            (Field::Ttl, AskProblem::TooLong { most })
+            (Field::Ttl, FieldProblem::TooLong { most })
         );
         assert_eq!(
             problem(ttl(Duration::MAX)),
-            (Field::Ttl, AskProblem::TooLong { most })
+            (Field::Ttl, FieldProblem::TooLong { most })
         );
         let least = Duration::from_millis(100);
         assert_eq!(
             problem(ttl(Duration::ZERO)),
-            (Field::Ttl, AskProblem::TooShort { least })
+            (Field::Ttl, FieldProblem::TooShort { least })
         );
         let most = seconds(3);
         assert_eq!(
             problem(wait(4)),
-            (Field::Wait, AskProblem::TooLong { most })
+            (Field::Wait, FieldProblem::TooLong { most })
         );
-        let max_hold = |hold| Ask {
+        let max_hold = |hold| Options {
             max_hold: Some(hold),
-            ..Ask::default()
+            ..Options::default()
         };
         let most = seconds(8);
         assert_eq!(
             problem(max_hold(seconds(9))),
-            (Field::MaxHold, AskProblem::TooLong { most })
+            (Field::MaxHold, FieldProblem::TooLong { most })
         );
         assert_eq!(
             problem(max_hold(Duration::ZERO)),
-            (Field::MaxHold, AskProblem::TooShort { least })
+            (Field::MaxHold, FieldProblem::TooShort { least })
         );
         let granted = bench.try_now("a", ttl(seconds(5))).unwrap();
         assert_eq!(granted.ttl.as_millis(), 5_000);
@@ -195,7 +195,7 @@ fn keys_outside_of_the_policy_are_refused_with_its_patterns() {
     on_bench(
         "{backend: {memory: {}}, keys: {allow: [\"a/*\", \"b/**\"]}}",
         async |bench| {
-            let refused = bench.begin("c", Ask::default()).unwrap_err();
+            let refused = bench.begin("c", Options::default()).unwrap_err();
             let EngineError::KeyNotAllowed { allowed, .. } = &refused else {
                 panic!("{refused}");
             };
@@ -238,7 +238,7 @@ fn the_only_policy_needs_no_name() {
 #[test]
 fn an_answer_is_there_exactly_once() {
     on_bench("{backend: {memory: {}}}", async |bench| {
-        let mut asked = bench.begin("a", Ask::default()).unwrap();
+        let mut asked = bench.begin("a", Options::default()).unwrap();
         assert!(now(&mut asked).unwrap().is_ok());
         assert_eq!(asked.ahead(), None);
         drop(asked);

@@ -5,7 +5,7 @@ use std::time::Duration;
 use pawl_lock::{LossReason, lease::Renew};
 
 use super::bench::{Bench, key, now, on_bench, turns, wait};
-use crate::engine::{Ask, AskProblem, EngineError, Field, LeaseError, LeaseEvent, MAX_KEYS};
+use crate::engine::{EngineError, Field, FieldProblem, LeaseError, LeaseEvent, MAX_KEYS, Options};
 
 const SPEC: &str = "{backend: {memory: {}}, lease: {ttl: 3s, retain: 0s}}";
 
@@ -13,7 +13,7 @@ const SPEC: &str = "{backend: {memory: {}}, lease: {ttl: 3s, retain: 0s}}";
 fn all_keys_come_under_one_id_in_the_order_of_their_bytes() {
     on_bench(SPEC, async |bench| {
         let granted = now(&mut bench
-            .begin_several(&["b", "a/1", "a"], Ask::default())
+            .begin_several(&["b", "a/1", "a"], Options::default())
             .unwrap());
         let granted = granted.unwrap().unwrap();
         let keys: Vec<&str> = granted
@@ -24,7 +24,7 @@ fn all_keys_come_under_one_id_in_the_order_of_their_bytes() {
         assert_eq!(keys, ["a", "a/1", "b"]);
         for name in keys {
             assert!(
-                bench.try_now(name, Ask::default()).is_err(),
+                bench.try_now(name, Options::default()).is_err(),
                 "{name} is held"
             );
         }
@@ -43,7 +43,7 @@ fn no_key_is_kept_when_one_is_refused() {
     on_bench(SPEC, async |bench| {
         let _b = bench.grant("b");
         let refused = now(&mut bench
-            .begin_several(&["c", "a", "b"], Ask::default())
+            .begin_several(&["c", "a", "b"], Options::default())
             .unwrap());
         let Some(Err(EngineError::Held { key: held, .. })) = refused else {
             panic!("{refused:?}");
@@ -71,7 +71,7 @@ fn a_caller_that_leaves_half_way_keeps_nothing() {
         assert_eq!(bench.slots(), 0);
         let state = bench.engine.state();
         assert_eq!(state.slots.held(), 0);
-        assert!(state.acquisitions.is_empty());
+        assert!(state.waiters.is_empty());
     });
 }
 
@@ -97,7 +97,7 @@ fn the_wait_is_one_budget_for_all_keys() {
 fn taken_keys_are_renewed_for_an_owner_that_renews_manually() {
     on_bench(SPEC, async |bench| {
         let b = bench.grant("b");
-        let ask = Ask {
+        let ask = Options {
             renew: Some(Renew::Manual),
             ..wait(20)
         };
@@ -125,13 +125,15 @@ fn taken_keys_are_renewed_for_an_owner_that_renews_manually() {
 #[test]
 fn the_loss_of_one_key_is_the_loss_of_all() {
     on_bench(SPEC, async |bench| {
-        let granted = now(&mut bench.begin_several(&["a", "b"], Ask::default()).unwrap());
+        let granted = now(&mut bench
+            .begin_several(&["a", "b"], Options::default())
+            .unwrap());
         let granted = granted.unwrap().unwrap();
         let mut events = bench.engine.subscribe(&granted.lease_id).unwrap();
         let part = {
             let state = bench.engine.state();
             let lease = state.leases.get(&granted.lease_id).unwrap();
-            lease.parts.as_slice()[1].clone()
+            lease.keys.as_slice()[1].clone()
         };
         {
             let now = bench.engine.clock().now();
@@ -161,7 +163,7 @@ fn the_loss_of_one_key_is_the_loss_of_all() {
         let held = bench.engine.state().slots.held();
         assert_eq!(held, 0, "its sibling went with it");
         for key in ["a", "b"] {
-            let refused = bench.try_now(key, Ask::default());
+            let refused = bench.try_now(key, Options::default());
             assert!(
                 matches!(refused, Err(EngineError::Held { .. })),
                 "the owner was told of 10 s, and has no stream: {refused:?}"
@@ -244,7 +246,8 @@ fn keys_are_checked_before_any_is_taken() {
     on_bench(
         "{backend: {memory: {}}, keys: {allow: [\"a/*\"]}}",
         async |bench| {
-            let wrong = |names: &[&str]| bench.begin_several(names, Ask::default()).unwrap_err();
+            let wrong =
+                |names: &[&str]| bench.begin_several(names, Options::default()).unwrap_err();
             let problem = |error: EngineError| match error {
                 EngineError::Invalid {
                     field: Field::Keys,
@@ -252,20 +255,20 @@ fn keys_are_checked_before_any_is_taken() {
                 } => problem,
                 other => panic!("{other}"),
             };
-            assert_eq!(problem(wrong(&[])), AskProblem::Empty);
-            assert_eq!(problem(wrong(&["a/1", "a/1"])), AskProblem::Duplicate);
+            assert_eq!(problem(wrong(&[])), FieldProblem::Empty);
+            assert_eq!(problem(wrong(&["a/1", "a/1"])), FieldProblem::Duplicate);
             let many: Vec<String> = (0..=MAX_KEYS).map(|n| format!("a/{n}")).collect();
             let many: Vec<&str> = many.iter().map(String::as_str).collect();
             assert_eq!(
                 problem(wrong(&many)),
-                AskProblem::TooMany { most: MAX_KEYS }
+                FieldProblem::TooMany { most: MAX_KEYS }
             );
             assert!(matches!(
                 wrong(&["a/1", "b"]),
                 EngineError::KeyNotAllowed { .. }
             ));
             assert_eq!(bench.slots(), 0);
-            let most = now(&mut bench.begin_several(&many[1..], Ask::default()).unwrap());
+            let most = now(&mut bench.begin_several(&many[1..], Options::default()).unwrap());
             assert_eq!(most.unwrap().unwrap().grants.len(), MAX_KEYS);
         },
     );

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::bench::{key, now, on_bench, settings, turns, wait};
-use crate::engine::{Ask, EngineError};
+use crate::engine::{EngineError, Options};
 
 const SPEC: &str = "{backend: {memory: {}}, lease: {ttl: 10s, retain: 60s}}";
 
@@ -45,7 +45,7 @@ fn waiters_of_two_sidecars_are_served_in_the_order_in_which_they_came() {
         for n in 0..6 {
             holder.engine.release(&held, false).await.unwrap();
             turns().await;
-            let ready = |waiter: &mut (i32, _, crate::engine::Pending)| {
+            let ready = |waiter: &mut (i32, _, crate::engine::WaiterHandle)| {
                 now(&mut waiter.2).map(|granted| (waiter.0, granted.unwrap().lease_id))
             };
             let served: Vec<_> = waiters.iter_mut().filter_map(ready).collect();
@@ -72,7 +72,7 @@ fn a_key_that_another_sidecar_holds_is_shown_as_the_backend_sees_it() {
         assert_eq!(info.holders.len(), 1);
         assert_eq!(info.holders[0].token, Some(granted.grants[0].token));
         assert!(info.is_confirmed, "its sidecar says so");
-        let mut asked = two.begin("a", Ask::default()).unwrap();
+        let mut asked = two.begin("a", Options::default()).unwrap();
         one.pass(Duration::from_millis(20)).await;
         let Some(Err(EngineError::Held { holder, .. })) = now(&mut asked) else {
             panic!("it is held");

@@ -17,7 +17,7 @@ use tokio::task::LocalSet;
 
 use super::*;
 use crate::{
-    engine::{Ask, BackendConfig, Config, Ending, Limits, OpenError, Opener, PolicySelector},
+    engine::{BackendConfig, Config, Ending, Limits, OpenError, Opener, Options, PolicySelector},
     policy::Backends,
 };
 
@@ -269,7 +269,7 @@ fn the_kubelets_swap_is_seen_and_leases_live_through_it() {
         let key = Key::try_new("a").unwrap();
         let held = sidecar
             .engine
-            .acquire(&policy, key, Ask::default())
+            .acquire(&policy, key, Options::default())
             .await
             .unwrap();
         mount(sidecar.dir.path(), "..2026_02", &memory("p", 2));
@@ -343,7 +343,7 @@ fn a_policy_that_is_made_anew_elsewhere_waits_for_the_leases_of_the_old_one() {
         tokio::task::spawn_local(sidecar.reloader().run(Hangups::install().unwrap(), ()));
         let policy = sidecar.engine.policy(PolicySelector::Only).unwrap();
         let key = Key::try_new("a").unwrap();
-        let held = sidecar.engine.acquire(&policy, key, Ask::default());
+        let held = sidecar.engine.acquire(&policy, key, Options::default());
         let held = held.await.unwrap();
         let state = || sidecar.engine.status().status()["policies"][0]["state"].clone();
         fs::remove_file(sidecar.path("p.yaml")).unwrap();

@@ -21,50 +21,50 @@ use super::{Engine, EngineError, Granted, LeaseId};
 /// When polled again after it was ready.
 #[derive(Debug)]
 #[must_use = "dropping it gives up the place"]
-pub struct Pending {
+pub struct WaiterHandle {
     engine: Engine,
     /// `None` after the answer.
-    acquisition: Option<WaiterId>,
+    waiter: Option<WaiterId>,
 }
 
-impl Pending {
-    pub(super) const fn new(engine: Engine, acquisition: WaiterId) -> Self {
+impl WaiterHandle {
+    pub(super) const fn new(engine: Engine, waiter: WaiterId) -> Self {
         Self {
             engine,
-            acquisition: Some(acquisition),
+            waiter: Some(waiter),
         }
     }
 
     /// How many waiters are ahead, local and (as far as known) remote. Nothing for a try, and until it is known whether
     /// the key is free. Of several keys, the one that is waited for now counts.
     pub fn ahead(&self) -> Option<u32> {
-        self.engine.state().ahead(self.acquisition?)
+        self.engine.state().ahead(self.waiter?)
     }
 }
 
-impl Future for Pending {
+impl Future for WaiterHandle {
     type Output = Result<Granted, EngineError>;
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
         let id = self
-            .acquisition
+            .waiter
             .expect("a future is not polled after it was ready");
         let now = self.engine.clock().now();
         let mut state = self.engine.state();
-        let Some(outcome) = state.acquisitions.take_outcome(id) else {
-            state.acquisitions.set_waker(id, cx.waker());
+        let Some(outcome) = state.waiters.take_outcome(id) else {
+            state.waiters.set_waker(id, cx.waker());
             return Poll::Pending;
         };
         let outcome = outcome.and_then(|granted| state.hand_over(now, granted));
         drop(state);
-        self.acquisition = None;
+        self.waiter = None;
         Poll::Ready(outcome)
     }
 }
 
-impl Drop for Pending {
+impl Drop for WaiterHandle {
     fn drop(&mut self) {
-        if let Some(id) = self.acquisition {
+        if let Some(id) = self.waiter {
             let now = self.engine.clock().now();
             self.engine.state().cancel(now, id);
         }

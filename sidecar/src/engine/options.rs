@@ -7,14 +7,14 @@ use pawl_lock::{
     lease::{Mode, Renew},
 };
 
-use super::{AskProblem, EngineError, Field, settings::Settings};
+use super::{EngineError, Field, FieldProblem, settings::Settings};
 
 /// The most keys that one acquire may name.
 pub const MAX_KEYS: usize = 64;
 
 /// The options of an acquire. The policy decides about those that are not set.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct Ask {
+pub struct Options {
     /// Time to live; default `lease.ttl`, at least the backend's shortest, at most `lease.maxTtl`.
     pub ttl: Option<Duration>,
     /// How long it may queue; default `acquire.wait`, at most `acquire.maxWait`. Zero is a try. The time is for all
@@ -55,7 +55,7 @@ impl From<Vec<Key>> for Keys {
     }
 }
 
-/// The numbers of an [`Ask`], within the policy's bounds.
+/// The numbers of an [`Options`], within the policy's bounds.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct Checked {
     pub(super) ttl: Ttl,
@@ -64,7 +64,7 @@ pub(super) struct Checked {
     pub(super) max_hold: Duration,
 }
 
-impl Ask {
+impl Options {
     /// Sets the defaults of the policy, and checks the rest against its bounds. `floor` is the backend's shortest ttl.
     pub(super) fn check(&self, settings: &Settings, floor: Ttl) -> Result<Checked, EngineError> {
         let invalid = |field| move |problem| EngineError::Invalid { field, problem };
@@ -75,17 +75,17 @@ impl Ask {
         let wait = self.wait.unwrap_or(settings.wait);
         if wait > settings.max_wait {
             let most = settings.max_wait;
-            return Err(invalid(Field::Wait)(AskProblem::TooLong { most }));
+            return Err(invalid(Field::Wait)(FieldProblem::TooLong { most }));
         }
         let max_hold = match self.max_hold {
             None => settings.max_hold,
             Some(most) if most > settings.max_hold => {
                 let most = settings.max_hold;
-                return Err(invalid(Field::MaxHold)(AskProblem::TooLong { most }));
+                return Err(invalid(Field::MaxHold)(FieldProblem::TooLong { most }));
             }
             Some(most) if most < Ttl::MIN.as_duration() => {
                 let least = Ttl::MIN.as_duration();
-                return Err(invalid(Field::MaxHold)(AskProblem::TooShort { least }));
+                return Err(invalid(Field::MaxHold)(FieldProblem::TooShort { least }));
             }
             Some(most) => most,
         };
@@ -99,15 +99,19 @@ impl Ask {
 }
 
 /// Checks a ttl of a caller against the policy's bounds and the backend's floor.
-pub(super) fn check_ttl(ttl: Duration, settings: &Settings, floor: Ttl) -> Result<Ttl, AskProblem> {
+pub(super) fn check_ttl(
+    ttl: Duration,
+    settings: &Settings,
+    floor: Ttl,
+) -> Result<Ttl, FieldProblem> {
     let least = floor.max(Ttl::MIN).min(settings.ttl).as_duration();
     let most = settings.max_ttl.as_duration();
     if ttl > most {
-        return Err(AskProblem::TooLong { most });
+        return Err(FieldProblem::TooLong { most });
     }
     match Ttl::try_new(ttl) {
         Ok(ttl) if ttl.as_duration() >= least => Ok(ttl),
-        _ => Err(AskProblem::TooShort { least }),
+        _ => Err(FieldProblem::TooShort { least }),
     }
 }
 
@@ -123,15 +127,15 @@ impl Keys {
             Self::Several(keys) => keys,
         };
         if keys.len() > MAX_KEYS {
-            return Err(invalid(AskProblem::TooMany { most: MAX_KEYS }));
+            return Err(invalid(FieldProblem::TooMany { most: MAX_KEYS }));
         }
         keys.sort_unstable_by(|a, b| b.cmp(a));
         if keys.windows(2).any(|pair| pair[0] == pair[1]) {
-            return Err(invalid(AskProblem::Duplicate));
+            return Err(invalid(FieldProblem::Duplicate));
         }
         match keys.pop() {
             Some(first) => Ok((first, keys)),
-            None => Err(invalid(AskProblem::Empty)),
+            None => Err(invalid(FieldProblem::Empty)),
         }
     }
 }

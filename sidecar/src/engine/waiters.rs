@@ -8,14 +8,16 @@ use pawl_lock::{
     slot::{NewWaiter, WaiterId},
 };
 
-use super::{EngineError, Granted, arena::Id, leases::Part, service::Service, tally::WaiterCount};
+use super::{
+    EngineError, Granted, arena::Id, leases::LeasedKey, service::Service, tally::WaiterCount,
+};
 
 /// The answer that a caller gets.
 pub(super) type Outcome = Result<Granted, EngineError>;
 
-/// An acquire, from its request until its caller has taken the answer.
+/// A caller, from its acquire until it has taken the answer.
 #[derive(Debug)]
-pub(super) struct Acquisition {
+pub(super) struct Waiter {
     pub(super) service: Rc<Service>,
     pub(super) owner: Owner,
     pub(super) mode: Mode,
@@ -27,7 +29,7 @@ pub(super) struct Acquisition {
     pub(super) max_hold: Duration,
     /// The slot that it waits at, and the number that the slot knows it by.
     pub(super) at: Id,
-    pub(super) waiter: WaiterId,
+    pub(super) queued_as: WaiterId,
     /// Set while the slot has it, in its queue or in a call.
     pub(super) queued: Option<WaiterCount>,
     /// Of several keys, those before and after the one that it waits for.
@@ -35,12 +37,12 @@ pub(super) struct Acquisition {
     pub(super) progress: Progress,
 }
 
-/// Of an acquisition over several keys, those before and after the one that it waits for.
+/// Of a waiter for several keys, those before and after the one that it waits for.
 #[derive(Debug, Default)]
 pub(super) struct Several {
     /// Still to be taken, the next one last.
     pub(super) rest: Vec<Key>,
-    pub(super) taken: Vec<Part>,
+    pub(super) taken: Vec<LeasedKey>,
 }
 
 #[derive(Debug)]
@@ -49,17 +51,17 @@ pub(super) enum Progress {
     Done(Box<Outcome>),
 }
 
-impl Acquisition {
-    /// The request to its slot.
-    pub(super) fn request(&self) -> NewWaiter {
+impl Waiter {
+    /// The waiter as its slot receives it.
+    pub(super) fn for_slot(&self) -> NewWaiter {
         NewWaiter {
-            waiter: self.waiter,
+            waiter: self.queued_as,
             mode: self.mode,
             ttl: self.ttl,
             wait_until: self.wait_until,
             renew: self.renew,
             max_hold: self.max_hold,
-            // Taken keys have no idle limit while the acquisition waits for the others.
+            // Taken keys have no idle limit while the waiter waits for the others.
             is_attached: self.attached || self.several.is_some(),
             owner: self.owner.clone(),
         }
@@ -70,16 +72,16 @@ impl Acquisition {
     }
 }
 
-/// Every acquisition of the engine.
+/// Every waiter of the engine.
 #[derive(Debug, Default)]
-pub(super) struct Acquisitions {
-    all: HashMap<WaiterId, Acquisition>,
-    /// Of an acquisition over several keys that waits for a later one: the slot's waiter to the acquisition's number.
+pub(super) struct Waiters {
+    all: HashMap<WaiterId, Waiter>,
+    /// Of a waiter for several keys that waits for a later one: its number at that slot to its own.
     aliases: HashMap<WaiterId, WaiterId>,
     last_waiter: u64,
 }
 
-impl Acquisitions {
+impl Waiters {
     pub(super) fn len(&self) -> usize {
         self.all.len()
     }
@@ -90,67 +92,67 @@ impl Acquisitions {
         WaiterId(self.last_waiter)
     }
 
-    /// Enters an acquisition under the number that its first slot knows it by.
-    pub(super) fn insert(&mut self, acquisition: Acquisition) -> WaiterId {
-        let id = acquisition.waiter;
-        self.all.insert(id, acquisition);
+    /// Enters a waiter under the number that its first slot knows it by.
+    pub(super) fn insert(&mut self, waiter: Waiter) -> WaiterId {
+        let id = waiter.queued_as;
+        self.all.insert(id, waiter);
         id
     }
 
-    pub(super) fn get(&self, id: WaiterId) -> Option<&Acquisition> {
+    pub(super) fn get(&self, id: WaiterId) -> Option<&Waiter> {
         self.all.get(&id)
     }
 
-    pub(super) fn get_mut(&mut self, id: WaiterId) -> Option<&mut Acquisition> {
+    pub(super) fn get_mut(&mut self, id: WaiterId) -> Option<&mut Waiter> {
         self.all.get_mut(&id)
     }
 
-    pub(super) fn remove(&mut self, id: WaiterId) -> Option<Acquisition> {
+    pub(super) fn remove(&mut self, id: WaiterId) -> Option<Waiter> {
         self.all.remove(&id)
     }
 
-    /// Moves an acquisition over several keys to the slot of its next key, under a new number there.
+    /// Moves a waiter for several keys to the slot of its next key, under a new number there.
     pub(super) fn move_to(&mut self, id: WaiterId, slot: Id) {
-        let waiter = self.next_waiter();
-        if let Some(acquisition) = self.all.get_mut(&id) {
-            acquisition.at = slot;
-            acquisition.waiter = waiter;
-            self.aliases.insert(waiter, id);
+        let alias = self.next_waiter();
+        if let Some(waiter) = self.all.get_mut(&id) {
+            waiter.at = slot;
+            waiter.queued_as = alias;
+            self.aliases.insert(alias, id);
         }
     }
 
-    /// The acquisition that a slot's waiter stands for. The slot has answered it, so its alias is dropped.
-    pub(super) fn answered(&mut self, waiter: WaiterId) -> WaiterId {
+    /// The waiter that a slot knows by this number. The slot has answered it, so its alias is dropped.
+    pub(super) fn answered(&mut self, queued_as: WaiterId) -> WaiterId {
         if self.aliases.is_empty() {
-            return waiter;
+            return queued_as;
         }
-        self.aliases.remove(&waiter).unwrap_or(waiter)
+        self.aliases.remove(&queued_as).unwrap_or(queued_as)
     }
 
-    /// Takes an acquisition out of its slot's queue. Nothing if it is in none.
+    /// Takes a waiter out of its slot's queue. Nothing if it is in none.
     pub(super) fn stop_waiting(&mut self, id: WaiterId) -> Option<(Id, WaiterId, WaiterCount)> {
-        let acquisition = self.all.get_mut(&id)?;
-        let queued = acquisition.queued.take()?;
-        self.aliases.remove(&acquisition.waiter);
-        Some((acquisition.at, acquisition.waiter, queued))
+        let waiter = self.all.get_mut(&id)?;
+        let queued = waiter.queued.take()?;
+        self.aliases.remove(&waiter.queued_as);
+        Some((waiter.at, waiter.queued_as, queued))
     }
 
     /// Sets the answer, counts it, and wakes the caller.
     pub(super) fn finish(&mut self, id: WaiterId, outcome: Outcome) {
-        let Some(acquisition) = self.all.get_mut(&id) else {
+        let Some(waiter) = self.all.get_mut(&id) else {
             return;
         };
         match &outcome {
-            Ok(granted) => acquisition.service.metrics.granted(granted.waited),
-            Err(error) => acquisition.service.metrics.refused(error.category()),
+            Ok(granted) => waiter.service.metrics.granted(granted.waited),
+            Err(error) => waiter.service.metrics.refused(error.category()),
         }
         let done = Progress::Done(Box::new(outcome));
-        if let Progress::Waiting(Some(waker)) = std::mem::replace(&mut acquisition.progress, done) {
+        if let Progress::Waiting(Some(waker)) = std::mem::replace(&mut waiter.progress, done) {
             waker.wake();
         }
     }
 
-    /// Takes the answer, once: the acquisition is removed with it.
+    /// Takes the answer, once: the waiter is removed with it.
     pub(super) fn take_outcome(&mut self, id: WaiterId) -> Option<Outcome> {
         if self.all.get(&id)?.is_waiting() {
             return None;
@@ -161,10 +163,10 @@ impl Acquisitions {
         }
     }
 
-    /// Sets the waker that [`Acquisitions::finish`] wakes.
+    /// Sets the waker that [`Waiters::finish`] wakes.
     pub(super) fn set_waker(&mut self, id: WaiterId, waker: &Waker) {
-        if let Some(acquisition) = self.all.get_mut(&id)
-            && let Progress::Waiting(known) = &mut acquisition.progress
+        if let Some(waiter) = self.all.get_mut(&id)
+            && let Progress::Waiting(known) = &mut waiter.progress
         {
             match known {
                 Some(known) => known.clone_from(waker),
@@ -173,15 +175,14 @@ impl Acquisitions {
         }
     }
 
-    /// The acquisitions without an answer, of a service or all, the newest first.
+    /// The waiters without an answer, of a service or all, the newest first.
     pub(super) fn waiting(&self, of: Option<&Rc<Service>>) -> Vec<WaiterId> {
-        let is_of = |acquisition: &Acquisition| {
-            acquisition.is_waiting()
-                && of.is_none_or(|service| Rc::ptr_eq(service, &acquisition.service))
+        let is_of = |waiter: &Waiter| {
+            waiter.is_waiting() && of.is_none_or(|service| Rc::ptr_eq(service, &waiter.service))
         };
         let all = self.all.iter();
         let mut waiting: Vec<WaiterId> = all
-            .filter_map(|(id, acquisition)| is_of(acquisition).then_some(*id))
+            .filter_map(|(id, waiter)| is_of(waiter).then_some(*id))
             .collect();
         waiting.sort_unstable_by(|a, b| b.cmp(a));
         waiting
@@ -205,7 +206,7 @@ mod tests {
 
     #[test]
     fn a_waiter_is_a_small_record() {
-        let bytes = size_of::<(WaiterId, Acquisition)>();
+        let bytes = size_of::<(WaiterId, Waiter)>();
         assert!(bytes <= 128, "{bytes}");
     }
 }
