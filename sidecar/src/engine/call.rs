@@ -1,188 +1,194 @@
-//! Backend calls in flight.
+//! Backend calls in flight. A call has a waker of its own, so it is polled only when it can go on, and no timer: the
+//! engine's task wakes for the first timeout.
 
 use std::{
-    future::Future,
-    pin::Pin,
+    collections::BTreeMap,
+    fmt,
     rc::Rc,
-    sync::Arc,
-    task::{Context, Poll, Waker},
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    task::{Context, Poll, Wake, Waker},
     time::Duration,
 };
 
-use futures::{StreamExt, future::LocalBoxFuture, stream::FuturesUnordered};
-use pawl_kit::clock::Clock;
+use futures::future::{FutureExt, LocalBoxFuture};
 use pawl_lock::{
     Backend, BackendError, Instant,
     backend::Renewed,
-    slot::{Call, CallAnswer, CallId},
+    slot::{Call, CallAnswer, CallId, Event},
 };
+use tokio::task::coop::unconstrained;
 
-use super::{LeaseId, arena::Id, mailbox::Bell, service::Service};
+use super::{arena::Id, mailbox::Bell, service::Service, state::EngineState};
 use crate::metrics::Operation;
 
-/// The futures that the engine's task polls, besides its timer and the keepers.
-#[derive(Debug)]
+/// The calls that are polled in one turn, before other tasks of the thread run.
+const POLLS_PER_TURN: usize = 128;
+
+/// When a call times out, and a number that no other call has.
+pub(super) type CallKey = (Instant, u64);
+
+/// The calls in flight, in the order of their timeouts.
+#[derive(Default)]
 pub(super) struct Calls {
-    /// Calls of slots.
-    slots: FuturesUnordered<CallFuture>,
-    /// Waits for the exit of processes that leases are bound to.
-    bound: FuturesUnordered<BoundFuture>,
-    /// Wakes the engine's task. Nothing before its first turn, which polls everything.
-    waker: Waker,
+    in_flight: BTreeMap<CallKey, InFlight>,
+    made: u64,
+}
+
+struct InFlight {
+    slot: Id,
+    id: CallId,
+    service: Rc<Service>,
+    operation: Operation,
+    start: Instant,
+    answer: LocalBoxFuture<'static, CallAnswer>,
+    /// Makes an answer of the call's kind from an error.
+    failed: fn(BackendError) -> CallAnswer,
+    waker: Arc<CallWaker>,
+}
+
+/// Lists its call for the engine's task, at most once between two polls.
+struct CallWaker {
+    key: CallKey,
+    is_listed: AtomicBool,
     bell: Arc<Bell>,
 }
 
 impl Calls {
-    pub(super) fn new(bell: Arc<Bell>) -> Self {
-        Self {
-            slots: FuturesUnordered::new(),
-            bound: FuturesUnordered::new(),
-            waker: Waker::noop().clone(),
-            bell,
-        }
-    }
-
-    /// The number of slots' calls in flight.
     pub(super) fn len(&self) -> usize {
-        self.slots.len()
+        self.in_flight.len()
     }
 
-    /// Sets the waker of the engine's task, which polls the calls.
-    pub(super) fn set_waker(&mut self, waker: &Waker) {
-        self.waker.clone_from(waker);
-    }
-
-    /// Starts a call. A backend that needs no server answers at once. Any other answer wakes the engine's task.
-    pub(super) fn start(&self, mut call: CallFuture) -> Poll<Answered> {
-        let answered = call.as_mut().poll(&mut Context::from_waker(&self.waker));
-        if answered.is_pending() {
-            self.slots.push(call);
-        }
-        answered
-    }
-
-    /// Waits for the exit of a process that a lease is bound to.
-    pub(super) fn bind(&self, bound: BoundFuture) {
-        self.bound.push(bound);
-        self.bell.engine.wake();
-    }
-
-    /// Returns the next finished call, with the slot that made it.
-    pub(super) fn poll_answered(&mut self, cx: &mut Context<'_>) -> Option<Answered> {
-        match self.slots.poll_next_unpin(cx) {
-            Poll::Ready(answered) => answered,
-            Poll::Pending => None,
-        }
-    }
-
-    /// Returns the next lease whose process has exited.
-    pub(super) fn poll_orphaned(&mut self, cx: &mut Context<'_>) -> Option<LeaseId> {
-        while let Poll::Ready(Some(ended)) = self.bound.poll_next_unpin(cx) {
-            if ended.is_some() {
-                return ended;
-            }
-        }
-        None
+    /// The call that times out first.
+    pub(super) fn first(&self) -> Option<CallKey> {
+        self.in_flight.first_key_value().map(|(key, _)| *key)
     }
 }
 
-/// Resolves to the lease when its process exits, or to `None` if the lease ended first.
-pub(super) type BoundFuture = LocalBoxFuture<'static, Option<LeaseId>>;
-
-/// A call whose result becomes a slot's [`pawl_lock::slot::Event::CallAnswer`].
-pub(super) type CallFuture = Pin<Box<dyn Future<Output = Answered>>>;
-
-/// A finished call.
-pub(super) struct Answered {
-    pub(super) slot: Id,
-    pub(super) call: CallId,
-    pub(super) answer: CallAnswer,
-    service: Rc<Service>,
-    operation: Operation,
-    start: Instant,
-}
-
-/// Makes a call. If it takes longer than `timeout` on `clock`, its answer is a timeout with an unknown outcome.
-pub(super) fn make(
-    clock: Clock,
-    service: Rc<Service>,
-    slot: Id,
-    (id, call, timeout): (CallId, Call, Duration),
-    start: Instant,
-) -> CallFuture {
-    Box::pin(async move {
-        let operation = operation_of(&call);
-        let end = start.saturating_add(timeout);
-        let answer = tokio::select! {
-            biased;
-            answer = ask(&*service.backend.backend, &call) => answer,
-            () = clock.sleep_until(end) => timed_out(&call),
+impl EngineState {
+    /// Starts a call. A backend that needs no server answers in this same step.
+    pub(super) fn call(&mut self, now: Instant, slot: Id, id: CallId, call: Call, limit: Duration) {
+        let Some(entry) = self.slots.get(slot) else {
+            return;
         };
-        Answered {
+        self.calls.made += 1;
+        let key = (now.saturating_add(limit), self.calls.made);
+        let (operation, failed): (_, fn(_) -> _) = match call {
+            Call::Acquire(_) => (Operation::Acquire, |error| CallAnswer::Acquire(Err(error))),
+            Call::Renew(_) => (Operation::Renew, |error| CallAnswer::Renew(Err(error))),
+            Call::Release(_) => (Operation::Release, |error| CallAnswer::Release(Err(error))),
+            Call::Abandon(_) => (Operation::Abandon, |error| CallAnswer::Abandon(Err(error))),
+        };
+        let backend = Arc::clone(&entry.service.backend.backend);
+        let mut call = InFlight {
             slot,
-            call: id,
-            answer,
-            service,
+            id,
+            service: Rc::clone(&entry.service),
             operation,
-            start,
+            start: now,
+            // Otherwise a task that has used up its budget would take an answer that is there for a timeout.
+            answer: unconstrained(ask(backend, call)).boxed_local(),
+            failed,
+            waker: Arc::new(CallWaker {
+                key,
+                is_listed: AtomicBool::new(false),
+                bell: Arc::clone(&self.bell),
+            }),
+        };
+        if let Poll::Ready(answer) = call.poll() {
+            self.answered(now, &call, answer);
+        } else {
+            self.calls.in_flight.insert(key, call);
+            self.timers.wake_by(key.0);
         }
-    })
-}
-
-async fn ask(backend: &dyn Backend, call: &Call) -> CallAnswer {
-    match call {
-        Call::Acquire(request) => CallAnswer::Acquire(backend.acquire(request).await),
-        Call::Renew(request) => CallAnswer::Renew(backend.renew(request).await),
-        Call::Release(request) => CallAnswer::Release(backend.release(request).await),
-        Call::Abandon(request) => CallAnswer::Abandon(backend.abandon(request).await),
     }
-}
 
-fn timed_out(call: &Call) -> CallAnswer {
-    match call {
-        Call::Acquire(_) => CallAnswer::Acquire(Err(BackendError::timeout())),
-        Call::Renew(_) => CallAnswer::Renew(Err(BackendError::timeout())),
-        Call::Release(_) => CallAnswer::Release(Err(BackendError::timeout())),
-        Call::Abandon(_) => CallAnswer::Abandon(Err(BackendError::timeout())),
+    /// Polls the calls that were woken or have reached their timeout, and settles their answers. A timeout has an unknown
+    /// outcome. Returns the instant of the last answer, or `now`.
+    pub(super) fn poll_calls(&mut self, mut now: Instant) -> Instant {
+        for _ in 0..POLLS_PER_TURN {
+            let overdue = self.calls.first().filter(|(end, _)| *end <= now);
+            let Some(key) = overdue.or_else(|| self.bell.calls.lock().pop_front()) else {
+                return now;
+            };
+            let Some(call) = self.calls.in_flight.get_mut(&key) else {
+                continue;
+            };
+            let answer = match call.poll() {
+                Poll::Ready(answer) => answer,
+                Poll::Pending if overdue.is_some() => (call.failed)(BackendError::timeout()),
+                Poll::Pending => continue,
+            };
+            now = self.clock.now();
+            if let Some(call) = self.calls.in_flight.remove(&key) {
+                self.answered(now, &call, answer);
+            }
+            self.settle(now);
+        }
+        self.bell.engine.wake();
+        now
     }
-}
 
-const fn operation_of(call: &Call) -> Operation {
-    match call {
-        Call::Acquire(_) => Operation::Acquire,
-        Call::Renew(_) => Operation::Renew,
-        Call::Release(_) => Operation::Release,
-        Call::Abandon(_) => Operation::Abandon,
-    }
-}
-
-impl Answered {
-    /// Counts the call. If it failed, asks the keeper to check the backend: the keeper logs the cause once, not for
-    /// each call.
-    pub(super) fn count(&self, now: Instant) {
-        let error = match &self.answer {
+    /// Counts a call, and lists its answer for its slot. If it failed, asks the keeper to check the backend: the keeper logs
+    /// the cause once, not for each call.
+    fn answered(&mut self, now: Instant, call: &InFlight, answer: CallAnswer) {
+        let service = &call.service;
+        let error = match &answer {
             CallAnswer::Acquire(Err(error))
             | CallAnswer::Renew(Err(error))
             | CallAnswer::Release(Err(error))
             | CallAnswer::Abandon(Err(error)) => Some(error.category()),
-            CallAnswer::Acquire(Ok(_))
-            | CallAnswer::Renew(Ok(_))
-            | CallAnswer::Release(Ok(_))
-            | CallAnswer::Abandon(Ok(_)) => None,
+            _ => None,
         };
-        let took = now.saturating_since(self.start);
-        let metrics = &self.service.metrics;
-        metrics.called(self.operation, took, error);
-        if let CallAnswer::Renew(result) = &self.answer {
-            metrics.renewed(match result {
+        let took = now.saturating_since(call.start);
+        service.metrics.called(call.operation, took, error);
+        if let CallAnswer::Renew(result) = &answer {
+            service.metrics.renewed(match result {
                 Ok(Renewed::Extended { .. }) => "extended",
                 Ok(Renewed::NotOwner) => "not_owner",
                 Err(_) => "error",
             });
         }
-        let was_ready = self.service.health.borrow().is_ready() != Some(false);
+        let was_ready = service.health.borrow().is_ready() != Some(false);
         if error.is_some() == was_ready {
-            self.service.check_now.notify_one();
+            service.check_now.notify_one();
         }
+        let (slot, call) = (call.slot, call.id);
+        self.slots.push(slot, Event::CallAnswer { call, answer });
+    }
+}
+
+impl InFlight {
+    fn poll(&mut self) -> Poll<CallAnswer> {
+        // Reset before the poll, so that a wake-up during it lists the call again.
+        self.waker.is_listed.swap(false, Ordering::AcqRel);
+        let waker = Waker::from(Arc::clone(&self.waker));
+        self.answer.poll_unpin(&mut Context::from_waker(&waker))
+    }
+}
+
+impl Wake for CallWaker {
+    fn wake(self: Arc<Self>) {
+        if !self.is_listed.swap(true, Ordering::AcqRel) {
+            self.bell.calls.lock().push_back(self.key);
+            self.bell.engine.wake();
+        }
+    }
+}
+
+impl fmt::Debug for Calls {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("Calls").field(&self.len()).finish()
+    }
+}
+
+async fn ask(backend: Arc<dyn Backend>, call: Call) -> CallAnswer {
+    match &call {
+        Call::Acquire(request) => CallAnswer::Acquire(backend.acquire(request).await),
+        Call::Renew(request) => CallAnswer::Renew(backend.renew(request).await),
+        Call::Release(request) => CallAnswer::Release(backend.release(request).await),
+        Call::Abandon(request) => CallAnswer::Abandon(backend.abandon(request).await),
     }
 }

@@ -12,6 +12,8 @@ use futures::task::AtomicWaker;
 use parking_lot::Mutex;
 use pawl_lock::backend::{BackendEvent, Events};
 
+use super::call::CallKey;
+
 /// The maximum number of hints in a mailbox. Further hints are replaced by one resync, after which every slot calls its
 /// backend again.
 const MAX_HINTS: usize = 1024;
@@ -23,10 +25,12 @@ pub(super) struct Mailbox {
     bell: Arc<Bell>,
 }
 
-/// The signal that all mailboxes of an engine share.
+/// The signal that all mailboxes and calls of an engine share.
 #[derive(Debug, Default)]
 pub(super) struct Bell {
     has_mail: AtomicBool,
+    /// The calls that were woken since their last poll.
+    pub(super) calls: Mutex<VecDeque<CallKey>>,
     /// Wakes the engine's task.
     pub(super) engine: AtomicWaker,
 }

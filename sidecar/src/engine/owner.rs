@@ -5,10 +5,13 @@ use std::{
     collections::HashSet,
     future::Future,
     rc::{Rc, Weak},
-    task::Context,
+    task::{Context, Poll},
 };
 
-use futures::future::{Either, FutureExt, select};
+use futures::{
+    StreamExt,
+    future::{Either, select},
+};
 use pawl_lock::{Instant, slot::Event};
 
 use super::{Engine, LeaseError, LeaseId, arena::Id, state::EngineState};
@@ -96,7 +99,8 @@ impl Engine {
         let lease = state.leases.get_mut(&id)?;
         lease.is_bound = true;
         state.slots.bind(&lease.keys);
-        state.calls.bind(bound.boxed_local());
+        state.bound.push(Box::pin(bound));
+        state.bell.engine.wake();
         Ok(())
     }
 }
@@ -114,8 +118,10 @@ impl EngineState {
 
     /// Releases the leases whose processes ended.
     pub(super) fn release_bound(&mut self, cx: &mut Context<'_>, now: Instant) {
-        while let Some(id) = self.calls.poll_orphaned(cx) {
-            self.give_up(now, &id);
+        while let Poll::Ready(Some(orphan)) = self.bound.poll_next_unpin(cx) {
+            if let Some(id) = orphan {
+                self.give_up(now, &id);
+            }
         }
     }
 }

@@ -1,12 +1,13 @@
 //! The engine's own task: it polls backend calls, hints, timers and keepers, and ends the engine.
 
 use std::{
-    future::{Future, poll_fn},
-    pin::{Pin, pin},
+    future::{pending, poll_fn},
+    pin::pin,
     task::{Context, Poll},
     time::Duration,
 };
 
+use futures::future::{FutureExt, LocalBoxFuture};
 use pawl_crds::Purpose;
 use pawl_kit::drain::Signal;
 use pawl_lock::{
@@ -23,10 +24,11 @@ use super::{
     timers::Due,
 };
 
-/// The answers that are taken in one turn, before other tasks of the thread run.
-const ANSWERS_PER_TURN: usize = 128;
 /// How long the backends have to confirm releases at the end.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The engine's one timer of the runtime.
+type Sleep = LocalBoxFuture<'static, ()>;
 
 /// A task of the engine panicked.
 #[derive(Debug, thiserror::Error)]
@@ -45,7 +47,7 @@ impl Engine {
     /// [`EngineFailure`], a bug: the process must end.
     pub async fn run(&self, drain: Signal, ending: Ending) -> Result<(), EngineFailure> {
         let mut keepers = JoinSet::new();
-        let mut timer = None;
+        let mut sleep = pending().boxed_local();
         let result = {
             let mut drain = pin!(drain.draining());
             poll_fn(|cx| {
@@ -53,7 +55,7 @@ impl Engine {
                 if !self.is_draining() && drain.as_mut().poll(cx).is_ready() {
                     self.drain(ending);
                 }
-                self.turn(cx, &mut keepers, &mut timer)
+                self.turn(cx, &mut keepers, &mut sleep)
             })
             .await
         };
@@ -87,39 +89,19 @@ impl Engine {
         &self,
         cx: &mut Context<'_>,
         keepers: &mut JoinSet<()>,
-        timer: &mut Option<Timer>,
+        sleep: &mut Sleep,
     ) -> Poll<Result<(), EngineFailure>> {
-        let clock = self.clock();
         let mut state = self.state();
         if self.inner.bell.rang() {
             state.read_mail();
         }
-        state.calls.set_waker(cx.waker());
-        let mut now = clock.now();
+        let now = self.clock().now();
         state.settle(now);
         state.release_bound(cx, now);
-        let mut answers = 0;
-        while let Some(answered) = state.calls.poll_answered(cx) {
-            now = clock.now();
-            state.answered(now, answered);
-            state.settle(now);
-            answers += 1;
-            if answers == ANSWERS_PER_TURN {
-                cx.waker().wake_by_ref();
-                break;
-            }
-        }
-        loop {
-            state.tick(now);
-            state.settle(now);
-            let next = state.timers.next();
-            if !poll_timer(cx, timer, next, |at| {
-                Box::pin(sleep_until(clock.clone(), at))
-            }) {
-                break;
-            }
-            now = clock.now();
-        }
+        let now = state.poll_calls(now);
+        state.tick(now);
+        state.settle(now);
+        state.set_alarm(cx, now, sleep);
         if state.close_emptied(&self.inner.metrics) {
             self.inner.is_stale.set(true);
         }
@@ -152,37 +134,26 @@ impl Engine {
     }
 }
 
-async fn sleep_until(clock: pawl_kit::clock::Clock, at: Instant) {
-    clock.sleep_until(at).await;
-}
-
-/// The one timer of the engine: its instant, and the sleep until then.
-type Timer = (Instant, Pin<Box<dyn Future<Output = ()>>>);
-
-/// Sets the timer to `next` if it is set to a later instant, and polls it. `true` if it has fired.
-fn poll_timer(
-    cx: &mut Context<'_>,
-    timer: &mut Option<Timer>,
-    next: Option<Instant>,
-    sleep: impl FnOnce(Instant) -> Pin<Box<dyn Future<Output = ()>>>,
-) -> bool {
-    let Some(next) = next else {
-        *timer = None;
-        return false;
-    };
-    if timer.as_ref().is_none_or(|(set, _)| *set > next) {
-        *timer = Some((next, sleep(next)));
-    }
-    let rang = timer
-        .as_mut()
-        .is_some_and(|(_, sleep)| sleep.as_mut().poll(cx).is_ready());
-    if rang {
-        *timer = None;
-    }
-    rang
-}
-
 impl EngineState {
+    /// Has the engine's task woken at its first timer or timeout of a call, or before.
+    fn set_alarm(&mut self, cx: &mut Context<'_>, now: Instant, sleep: &mut Sleep) {
+        let timeout = self.calls.first().map(|(end, _)| end);
+        let next = self.timers.next().into_iter().chain(timeout).min();
+        let alarm = &mut self.timers.alarm;
+        alarm.take_if(|alarm| *alarm <= now);
+        if let Some(next) = next
+            && alarm.is_none_or(|alarm| next < alarm)
+        {
+            let clock = self.clock.clone();
+            *sleep = Box::pin(async move { clock.sleep_until(next).await });
+            *alarm = Some(next);
+        }
+        if alarm.is_some() && sleep.poll_unpin(cx).is_ready() {
+            *alarm = None;
+            cx.waker().wake_by_ref();
+        }
+    }
+
     /// Passes the events of the backends on to their slots.
     fn read_mail(&mut self) {
         let services: Vec<_> = self

@@ -1,15 +1,12 @@
 //! The loop that gives events to slots and carries out their actions.
 
-use std::{rc::Rc, task::Poll, time::Duration};
-
 use pawl_lock::{
     Instant, LeaseRef,
-    slot::{Action, Call, CallId, Event, LeaseChange},
+    slot::{Action, LeaseChange},
 };
 
 use super::{
     arena::Id,
-    call::{self, Answered},
     slots::Holding,
     state::{EngineState, Stage},
     timers::Due,
@@ -38,7 +35,7 @@ impl EngineState {
 
     fn act(&mut self, now: Instant, slot: Id, action: Action) {
         match action {
-            Action::Call { id, call, timeout } => self.call(now, slot, (id, call, timeout)),
+            Action::Call { id, call, timeout } => self.call(now, slot, id, call, timeout),
             Action::Grant { waiter, grant } => self.granted(now, slot, waiter, &grant),
             Action::Refuse { waiter, refusal } => self.refused(slot, waiter, refusal),
             Action::RenewAnswer { id, result } => self.leases.renewed(id, result),
@@ -47,27 +44,6 @@ impl EngineState {
                 self.leases.confirmed(now, (slot, lease), answer);
             }
         }
-    }
-
-    /// Starts a call. One that ends at once is answered in this same step, without a task or a timer.
-    fn call(&mut self, now: Instant, slot: Id, call: (CallId, Call, Duration)) {
-        let Some(entry) = self.slots.get(slot) else {
-            return;
-        };
-        let service = Rc::clone(&entry.service);
-        let call = call::make(self.clock.clone(), service, slot, call, now);
-        if let Poll::Ready(answered) = self.calls.start(call) {
-            self.answered(now, answered);
-        }
-    }
-
-    /// Takes the answer of a call.
-    pub(super) fn answered(&mut self, now: Instant, answered: Answered) {
-        answered.count(now);
-        let Answered {
-            slot, call, answer, ..
-        } = answered;
-        self.slots.push(slot, Event::CallAnswer { call, answer });
     }
 
     fn changed(&mut self, now: Instant, slot: Id, lease: LeaseRef, change: LeaseChange) {

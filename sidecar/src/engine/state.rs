@@ -5,11 +5,12 @@
 
 use std::{collections::BTreeMap, rc::Rc, sync::Arc};
 
+use futures::{future::LocalBoxFuture, stream::FuturesUnordered};
 use pawl_kit::clock::Clock;
 use pawl_lock::{Owner, PolicyName, slot::Action};
 
 use super::{
-    EngineError, Limits, call::Calls, ending::OnTerm, leases::Leases, mailbox::Bell,
+    EngineError, LeaseId, Limits, call::Calls, ending::OnTerm, leases::Leases, mailbox::Bell,
     policy::Policy, service::Service, slots::Slots, timers::Timers, waiters::Waiters,
 };
 
@@ -26,6 +27,8 @@ pub(super) struct EngineState {
     pub(super) slots: Slots,
     pub(super) timers: Timers,
     pub(super) calls: Calls,
+    /// For each lease that is bound to a process: the lease when the process exits, or `None` if the lease ends first.
+    pub(super) bound: FuturesUnordered<LocalBoxFuture<'static, Option<LeaseId>>>,
     /// Services whose keeper the engine's task has to start.
     pub(super) opened: Vec<Rc<Service>>,
     pub(super) stage: Stage,
@@ -56,7 +59,8 @@ impl EngineState {
             leases: Leases::default(),
             slots: Slots::new(limits.keys, Arc::clone(&bell)),
             timers: Timers::new(Arc::clone(&bell)),
-            calls: Calls::new(Arc::clone(&bell)),
+            calls: Calls::default(),
+            bound: FuturesUnordered::new(),
             opened: Vec::new(),
             stage: Stage::Serving,
             actions: Vec::new(),

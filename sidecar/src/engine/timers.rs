@@ -25,6 +25,8 @@ pub(super) enum Due {
 #[derive(Debug)]
 pub(super) struct Timers {
     due: BTreeSet<(Instant, Due)>,
+    /// The end of that sleep. It stays when its timer is cancelled, so that most new timers need not wake the task.
+    pub(super) alarm: Option<Instant>,
     bell: Arc<Bell>,
 }
 
@@ -32,17 +34,21 @@ impl Timers {
     pub(super) const fn new(bell: Arc<Bell>) -> Self {
         Self {
             due: BTreeSet::new(),
+            alarm: None,
             bell,
         }
     }
 
-    /// Sets a timer, and wakes the engine's task if it sleeps for longer.
     pub(super) fn set(&mut self, at: Instant, due: Due) {
-        let timer = (at, due);
-        if self.due.first().is_none_or(|first| timer < *first) {
+        self.wake_by(at);
+        self.due.insert((at, due));
+    }
+
+    /// Wakes the engine's task if it would sleep beyond `at`.
+    pub(super) fn wake_by(&self, at: Instant) {
+        if self.alarm.is_none_or(|alarm| at < alarm) {
             self.bell.engine.wake();
         }
-        self.due.insert(timer);
     }
 
     pub(super) fn cancel(&mut self, at: Instant, due: Due) {

@@ -174,6 +174,26 @@ fn a_slow_answer_reaches_the_caller_that_waits_for_it() {
     });
 }
 
+/// More calls than one turn polls, after a stall that is longer than their timeout.
+#[test]
+fn an_answer_that_is_there_at_the_timeout_counts() {
+    on_bench(SPEC, async |bench| {
+        let gate = Arc::<Gate>::default();
+        bench
+            .script
+            .set(Operation::Acquire, Answer::Late(Arc::clone(&gate)));
+        let begin = |n| bench.begin(&format!("k{n}"), Options::default()).unwrap();
+        let waiters: Vec<_> = (0..300).map(begin).collect();
+        turns().await;
+        gate.open();
+        bench.leap(Duration::from_millis(1_100));
+        turns().await;
+        for mut waiter in waiters {
+            now(&mut waiter).expect("it is answered").unwrap();
+        }
+    });
+}
+
 #[test]
 fn every_kind_of_failure_is_counted() {
     on_bench(SPEC, async |bench| {
