@@ -15,6 +15,7 @@
 
 use std::{
     cell::{Cell, RefCell, RefMut},
+    collections::HashMap,
     rc::Rc,
     sync::Arc,
     time::Duration,
@@ -50,7 +51,6 @@ use state::EngineState;
 
 mod acquire;
 mod apply;
-mod arena;
 mod call;
 mod ended;
 mod ending;
@@ -86,6 +86,11 @@ mod waiters;
 
 /// The most entries of any list that the engine returns.
 pub const MAX_LISTED: usize = 1000;
+
+/// The number of a slot. That of a slot that was dropped finds no other.
+type SlotId = slotmap::DefaultKey;
+/// A map by ids that this process counts or draws. No caller can choose them, so their hash need not resist an attacker.
+type IdMap<K, V> = HashMap<K, V, foldhash::fast::RandomState>;
 
 /// Every lock of this sidecar; cheap to clone. See the [module](self).
 #[derive(Clone, Debug)]

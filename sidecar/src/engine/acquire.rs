@@ -8,8 +8,7 @@ use pawl_lock::{
 };
 
 use super::{
-    EngineError, Keys, Limit, Options,
-    arena::Id,
+    EngineError, Keys, Limit, Options, SlotId,
     service::Service,
     state::EngineState,
     waiters::{Progress, Several, Waiter},
@@ -86,7 +85,7 @@ impl EngineState {
     }
 
     /// A slot refused a waiter.
-    pub(super) fn refused(&mut self, slot: Id, queued_as: WaiterId, refusal: Refusal) {
+    pub(super) fn refused(&mut self, slot: SlotId, queued_as: WaiterId, refusal: Refusal) {
         let id = self.waiters.answered(queued_as);
         let Some(waiter) = self.waiters.get_mut(id) else {
             return;

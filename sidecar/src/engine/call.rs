@@ -21,7 +21,7 @@ use pawl_lock::{
 };
 use tokio::task::coop::unconstrained;
 
-use super::{arena::Id, mailbox::Bell, service::Service, state::EngineState};
+use super::{SlotId, mailbox::Bell, service::Service, state::EngineState};
 use crate::metrics::Operation;
 
 /// The calls that are polled in one turn, before other tasks of the thread run.
@@ -38,7 +38,7 @@ pub(super) struct Calls {
 }
 
 struct InFlight {
-    slot: Id,
+    slot: SlotId,
     id: CallId,
     service: Rc<Service>,
     operation: Operation,
@@ -69,7 +69,14 @@ impl Calls {
 
 impl EngineState {
     /// Starts a call. A backend that needs no server answers in this same step.
-    pub(super) fn call(&mut self, now: Instant, slot: Id, id: CallId, call: Call, limit: Duration) {
+    pub(super) fn call(
+        &mut self,
+        now: Instant,
+        slot: SlotId,
+        id: CallId,
+        call: Call,
+        limit: Duration,
+    ) {
         let Some(entry) = self.slots.get(slot) else {
             return;
         };

@@ -1,13 +1,10 @@
 //! A memory of leases that ended, so that their owners learn how.
 
-use std::{
-    collections::{HashMap, VecDeque},
-    time::Duration,
-};
+use std::{collections::VecDeque, time::Duration};
 
 use pawl_lock::{Instant, LossReason};
 
-use super::{LeaseError, LeaseId};
+use super::{IdMap, LeaseError, LeaseId};
 
 /// How a lease ended.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -42,7 +39,7 @@ const RELEASED: Bound = Bound {
 /// The leases that ended recently. Number and age are bounded; both bounds are applied when one is added.
 #[derive(Debug, Default)]
 pub(super) struct Ended {
-    known: HashMap<LeaseId, End>,
+    known: IdMap<LeaseId, End>,
     lost: VecDeque<(Instant, LeaseId)>,
     released: VecDeque<(Instant, LeaseId)>,
 }

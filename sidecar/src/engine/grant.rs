@@ -5,8 +5,7 @@ use std::{rc::Rc, time::Duration};
 use pawl_lock::{Instant, LossReason, lease::Grant, slot::WaiterId};
 
 use super::{
-    EngineError, Granted, LeaseError, LeaseId, LeaseInfo,
-    arena::Id,
+    EngineError, Granted, LeaseError, LeaseId, LeaseInfo, SlotId,
     leases::{Lease, LeasedKey, LeasedKeys},
     slots::{Belief, Holding},
     state::EngineState,
@@ -18,7 +17,13 @@ const RETRY: Duration = Duration::from_millis(500);
 
 impl EngineState {
     /// A slot granted its key to a waiter.
-    pub(super) fn granted(&mut self, now: Instant, slot: Id, queued_as: WaiterId, grant: &Grant) {
+    pub(super) fn granted(
+        &mut self,
+        now: Instant,
+        slot: SlotId,
+        queued_as: WaiterId,
+        grant: &Grant,
+    ) {
         let id = self.waiters.answered(queued_as);
         let (lease, token) = (grant.lease, grant.token);
         let waiter = self.waiters.get_mut(id);

@@ -1,7 +1,6 @@
 //! The leases that applications hold, and a memory of how the last ones ended.
 
 use std::{
-    collections::HashMap,
     rc::{Rc, Weak},
     time::Duration,
 };
@@ -15,8 +14,7 @@ use pawl_lock::{
 use tokio::sync::{oneshot, watch};
 
 use super::{
-    KeyGrant, LeaseError, LeaseEvent, LeaseId, Limit,
-    arena::Id,
+    IdMap, KeyGrant, LeaseError, LeaseEvent, LeaseId, Limit, SlotId,
     ended::{End, Ended},
     service::Service,
 };
@@ -54,7 +52,7 @@ pub(super) struct Lease {
 /// One key of a lease.
 #[derive(Clone, Debug)]
 pub(super) struct LeasedKey {
-    pub(super) slot: Id,
+    pub(super) slot: SlotId,
     pub(super) lease: LeaseRef,
     pub(super) key: Key,
     pub(super) token: FencingToken,
@@ -77,7 +75,7 @@ impl LeasedKeys {
     }
 
     /// The slots of the keys, and the numbers that the slots know the lease by.
-    pub(super) fn ids(&self) -> Vec<(Id, LeaseRef)> {
+    pub(super) fn ids(&self) -> Vec<(SlotId, LeaseRef)> {
         let keys = self.as_slice().iter();
         keys.map(|leased| (leased.slot, leased.lease)).collect()
     }
@@ -131,14 +129,14 @@ pub(super) type Answers = watch::Receiver<Option<Confirmation>>;
 #[derive(Debug)]
 struct Unconfirmed {
     /// Its keys without a final answer.
-    left: Vec<(Id, LeaseRef)>,
+    left: Vec<(SlotId, LeaseRef)>,
     answer: watch::Sender<Option<Confirmation>>,
 }
 
 /// A renewal that is to be given to a slot.
 #[derive(Debug)]
 pub(super) struct Begun {
-    pub(super) slot: Id,
+    pub(super) slot: SlotId,
     pub(super) lease: LeaseRef,
     pub(super) id: RenewId,
     pub(super) answer: oneshot::Receiver<Renewed>,
@@ -147,13 +145,13 @@ pub(super) struct Begun {
 /// Every lease of the engine, with the calls on leases that wait for an answer of their slots.
 #[derive(Debug, Default)]
 pub(super) struct Leases {
-    alive: HashMap<LeaseId, Lease>,
+    alive: IdMap<LeaseId, Lease>,
     ended: Ended,
-    renewals: HashMap<RenewId, Renewal>,
+    renewals: IdMap<RenewId, Renewal>,
     last_renewal: u64,
-    unconfirmed: HashMap<LeaseId, Unconfirmed>,
+    unconfirmed: IdMap<LeaseId, Unconfirmed>,
     /// The lease of each key in [`Unconfirmed::left`].
-    unconfirmed_keys: HashMap<(Id, LeaseRef), LeaseId>,
+    unconfirmed_keys: IdMap<(SlotId, LeaseRef), LeaseId>,
 }
 
 impl Leases {
@@ -274,7 +272,12 @@ impl Leases {
     }
 
     /// Takes the backend's answer about one key of a released lease.
-    pub(super) fn confirmed(&mut self, now: Instant, leased: (Id, LeaseRef), answer: Confirmation) {
+    pub(super) fn confirmed(
+        &mut self,
+        now: Instant,
+        leased: (SlotId, LeaseRef),
+        answer: Confirmation,
+    ) {
         let Some(id) = self.unconfirmed_keys.get(&leased).copied() else {
             return;
         };

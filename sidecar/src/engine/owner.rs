@@ -14,7 +14,7 @@ use futures::{
 };
 use pawl_lock::{Instant, slot::Event};
 
-use super::{Engine, LeaseError, LeaseId, arena::Id, state::EngineState};
+use super::{Engine, LeaseError, LeaseId, SlotId, state::EngineState};
 
 /// A caller's connection: open for as long as this value lives.
 #[derive(Debug, Default)]
@@ -107,7 +107,7 @@ impl Engine {
 
 impl EngineState {
     /// The slots with a lease whose owner is known to live.
-    pub(super) fn slots_of_living_owners(&self) -> HashSet<Id> {
+    pub(super) fn slots_of_living_owners(&self) -> HashSet<SlotId> {
         let alive = self
             .leases
             .values()

@@ -2,7 +2,7 @@
 
 use pawl_lock::{Instant, LeaseRef, LossReason, slot::Event};
 
-use super::{LeaseError, LeaseId, arena::Id, ended::End, leases::Answers, state::EngineState};
+use super::{LeaseError, LeaseId, SlotId, ended::End, leases::Answers, state::EngineState};
 
 impl EngineState {
     /// Releases every key of a lease. With `confirm`, returns the backend's answers, and a lease that was released in this way
@@ -39,7 +39,7 @@ impl EngineState {
         &mut self,
         now: Instant,
         id: LeaseId,
-        lost: (Id, LeaseRef),
+        lost: (SlotId, LeaseRef),
         reason: LossReason,
     ) {
         let Ok(lease) = self.leases.close(now, &id, End::Lost(reason)) else {

@@ -17,7 +17,7 @@ use pawl_lock::{
 use tokio::sync::Notify;
 
 use super::{
-    arena::Id,
+    SlotId,
     health::Health,
     mailbox::Mailbox,
     settings::{BackendConfig, Settings},
@@ -40,9 +40,9 @@ pub(super) struct Service {
     pub(super) newest: Cell<FencingToken>,
     /// Asks the keeper to check the backend now.
     pub(super) check_now: Notify,
-    pub(super) slots: RefCell<HashMap<Key, Id>>,
+    pub(super) slots: RefCell<HashMap<Key, SlotId>>,
     /// Slots that lost their last lease, oldest first. Some of them may be in use again, or gone.
-    pub(super) spare: RefCell<VecDeque<Id>>,
+    pub(super) spare: RefCell<VecDeque<SlotId>>,
     /// Slots with a lease or a waiter.
     pub(super) active: Cell<usize>,
     pub(super) waiters: Cell<usize>,

@@ -6,7 +6,7 @@ use pawl_lock::{
 };
 
 use super::{
-    arena::Id,
+    SlotId,
     slots::Holding,
     state::{EngineState, Stage},
     timers::Due,
@@ -33,7 +33,7 @@ impl EngineState {
         self.actions = actions;
     }
 
-    fn act(&mut self, now: Instant, slot: Id, action: Action) {
+    fn act(&mut self, now: Instant, slot: SlotId, action: Action) {
         match action {
             Action::Call { id, call, timeout } => self.call(now, slot, id, call, timeout),
             Action::Grant { waiter, grant } => self.granted(now, slot, waiter, &grant),
@@ -46,7 +46,7 @@ impl EngineState {
         }
     }
 
-    fn changed(&mut self, now: Instant, slot: Id, lease: LeaseRef, change: LeaseChange) {
+    fn changed(&mut self, now: Instant, slot: SlotId, lease: LeaseRef, change: LeaseChange) {
         match (self.slots.holding(slot, lease), change) {
             (Some(Holding::Lease(id)), LeaseChange::Lost(reason)) => {
                 self.lost(now, id, (slot, lease), reason);

@@ -9,8 +9,7 @@ use pawl_lock::{
 };
 
 use super::{
-    EngineError,
-    arena::Id,
+    EngineError, SlotId,
     error::RETRY,
     leases::{LeasedKey, LeasedKeys},
     state::EngineState,
@@ -54,7 +53,7 @@ impl EngineState {
     pub(super) fn taken_was_lost(
         &mut self,
         id: WaiterId,
-        (slot, lease): (Id, LeaseRef),
+        (slot, lease): (SlotId, LeaseRef),
         reason: LossReason,
     ) {
         self.slots.unhold(slot, lease);

@@ -10,8 +10,7 @@ use pawl_lock::{
 
 use super::{
     Engine, EngineError, Field, FieldProblem, HolderInfo, KeyInfo, KeyRow, LeaseRow, MAX_LISTED,
-    Policy, PolicyView,
-    arena::Id,
+    Policy, PolicyView, SlotId,
     service::Service,
     slots::{Entry, Holding},
     state::EngineState,
@@ -155,7 +154,7 @@ impl EngineState {
     fn rows<'a>(
         &'a self,
         now: Instant,
-        slot: Id,
+        slot: SlotId,
         entry: &'a Entry,
     ) -> impl Iterator<Item = LeaseRow> + 'a {
         let leases = entry.slot.view(now).leases.into_iter();
@@ -195,7 +194,7 @@ impl EngineState {
         let Some(service) = policy.service() else {
             return view;
         };
-        let mut slots: Vec<(Key, Id)> = service
+        let mut slots: Vec<(Key, SlotId)> = service
             .slots
             .borrow()
             .iter()

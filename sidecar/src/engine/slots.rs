@@ -1,11 +1,6 @@
 //! The slots: one state machine for each key, with its users and its pending events.
 
-use std::{
-    collections::{HashMap, VecDeque},
-    rc::Rc,
-    sync::Arc,
-    time::Duration,
-};
+use std::{collections::VecDeque, rc::Rc, sync::Arc, time::Duration};
 
 use pawl_lock::{
     Deadline, Instant, Key, LeaseRef, LossReason, PolicyName,
@@ -14,10 +9,10 @@ use pawl_lock::{
     name::HoldIds,
     slot::{Action, Event, Slot, WaiterId},
 };
+use slotmap::SlotMap;
 
 use super::{
-    EngineError, LeaseId, Limit,
-    arena::{Arena, Id},
+    EngineError, IdMap, LeaseId, Limit, SlotId,
     leases::LeasedKeys,
     mailbox::Bell,
     service::Service,
@@ -62,12 +57,12 @@ pub(super) struct Belief {
 /// Every slot of the engine.
 #[derive(Debug)]
 pub(super) struct Slots {
-    entries: Arena<Entry>,
+    entries: SlotMap<SlotId, Entry>,
     /// The owners of the slots' leases. A lease without an entry has no owner.
-    held: HashMap<(Id, LeaseRef), (Holding, LeaseCount)>,
-    events: VecDeque<(Id, Event)>,
+    held: IdMap<(SlotId, LeaseRef), (Holding, LeaseCount)>,
+    events: VecDeque<(SlotId, Event)>,
     /// Slots that lost a lease or a waiter, and may have no user left.
-    left: Vec<Id>,
+    left: Vec<SlotId>,
     /// Policies whose retiring service has lost its last slot, and must be closed.
     emptied: Vec<PolicyName>,
     /// Random, so that two processes never create the same hold id.
@@ -81,8 +76,8 @@ impl Slots {
     /// An empty set with room for `max` slots.
     pub(super) fn new(max: usize, bell: Arc<Bell>) -> Self {
         Self {
-            entries: Arena::new(),
-            held: HashMap::new(),
+            entries: SlotMap::new(),
+            held: IdMap::default(),
             events: VecDeque::new(),
             left: Vec::new(),
             emptied: Vec::new(),
@@ -101,12 +96,12 @@ impl Slots {
         self.entries.is_empty()
     }
 
-    pub(super) fn get(&self, id: Id) -> Option<&Entry> {
+    pub(super) fn get(&self, id: SlotId) -> Option<&Entry> {
         self.entries.get(id)
     }
 
-    pub(super) fn ids(&self) -> Vec<Id> {
-        self.entries.ids()
+    pub(super) fn ids(&self) -> Vec<SlotId> {
+        self.entries.keys().collect()
     }
 
     /// The slot of a key. It is created if it is missing, within the limits of the policy and of the sidecar.
@@ -115,7 +110,7 @@ impl Slots {
         service: &Rc<Service>,
         key: Key,
         timers: &mut Timers,
-    ) -> Result<Id, EngineError> {
+    ) -> Result<SlotId, EngineError> {
         let known = service.slots.borrow().get(&key).copied();
         let is_active = known
             .and_then(|id| self.get(id))
@@ -136,7 +131,7 @@ impl Slots {
         Ok(self.add(service, key))
     }
 
-    fn add(&mut self, service: &Rc<Service>, key: Key) -> Id {
+    fn add(&mut self, service: &Rc<Service>, key: Key) -> SlotId {
         self.last_hold_ids = self.last_hold_ids.wrapping_add(1);
         let ids = HoldIds::new(self.process, self.last_hold_ids);
         let id = self.entries.insert(Entry {
@@ -153,19 +148,19 @@ impl Slots {
     }
 
     /// Queues an event for a slot.
-    pub(super) fn push(&mut self, slot: Id, event: Event) {
+    pub(super) fn push(&mut self, slot: SlotId, event: Event) {
         self.events.push_back((slot, event));
     }
 
     /// Queues the release of a lease without an owner, before all other events.
-    pub(super) fn release_first(&mut self, slot: Id, lease: LeaseRef) {
+    pub(super) fn release_first(&mut self, slot: SlotId, lease: LeaseRef) {
         let confirm = false;
         let release = Event::Release { lease, confirm };
         self.events.push_front((slot, release));
     }
 
     /// Queues the release of a key, and removes the lease from the count.
-    pub(super) fn release(&mut self, slot: Id, lease: LeaseRef) {
+    pub(super) fn release(&mut self, slot: SlotId, lease: LeaseRef) {
         let confirm = false;
         self.push(slot, Event::Release { lease, confirm });
         self.unhold(slot, lease);
@@ -173,7 +168,7 @@ impl Slots {
 
     /// Passes the first queued event to its slot, and adds the slot's actions to `actions`. Returns `None` if no event
     /// is queued.
-    pub(super) fn step(&mut self, now: Instant, actions: &mut Vec<Action>) -> Option<Id> {
+    pub(super) fn step(&mut self, now: Instant, actions: &mut Vec<Action>) -> Option<SlotId> {
         let (id, event) = self.events.pop_front()?;
         if let Some(entry) = self.entries.get_mut(id) {
             entry.slot.on(now, event, actions);
@@ -182,7 +177,7 @@ impl Slots {
     }
 
     /// Queues the tick that was scheduled for a slot.
-    pub(super) fn tick(&mut self, id: Id) {
+    pub(super) fn tick(&mut self, id: SlotId) {
         if let Some(entry) = self.entries.get_mut(id) {
             entry.scheduled = None;
             self.push(id, Event::Tick);
@@ -190,19 +185,19 @@ impl Slots {
     }
 
     /// Counts a waiter for as long as the returned value lives.
-    pub(super) fn enter(&mut self, slot: Id) -> Option<WaiterCount> {
+    pub(super) fn enter(&mut self, slot: SlotId) -> Option<WaiterCount> {
         let entry = self.get(slot)?;
         Some(entry.tally.add_waiter())
     }
 
     /// Removes a waiter from the count.
-    pub(super) fn leave(&mut self, slot: Id, waiter: WaiterCount) {
+    pub(super) fn leave(&mut self, slot: SlotId, waiter: WaiterCount) {
         drop(waiter);
         self.left.push(slot);
     }
 
     /// Sets the owner of a slot's lease, and counts the lease if it had none.
-    pub(super) fn hold(&mut self, slot: Id, lease: LeaseRef, holding: Holding) {
+    pub(super) fn hold(&mut self, slot: SlotId, lease: LeaseRef, holding: Holding) {
         let Some(entry) = self.entries.get(slot) else {
             return;
         };
@@ -213,14 +208,14 @@ impl Slots {
     }
 
     /// Removes a lease from the count, if it has an owner.
-    pub(super) fn unhold(&mut self, slot: Id, lease: LeaseRef) {
+    pub(super) fn unhold(&mut self, slot: SlotId, lease: LeaseRef) {
         if self.held.remove(&(slot, lease)).is_some() {
             self.left.push(slot);
         }
     }
 
     /// The owner of a slot's lease.
-    pub(super) fn holding(&self, slot: Id, lease: LeaseRef) -> Option<Holding> {
+    pub(super) fn holding(&self, slot: SlotId, lease: LeaseRef) -> Option<Holding> {
         self.held.get(&(slot, lease)).map(|(holding, _)| *holding)
     }
 
@@ -273,7 +268,7 @@ impl Slots {
 
     /// Handles a slot without users: its hold becomes spare, or is drained if the sidecar shuts down or the policy was
     /// removed.
-    fn rest(&mut self, id: Id, is_draining: bool) {
+    fn rest(&mut self, id: SlotId, is_draining: bool) {
         let Some(entry) = self.entries.get_mut(id) else {
             return;
         };
@@ -327,7 +322,7 @@ impl Slots {
 
     /// Drops a slot that has nothing to do, calls [`Slots::rest`] when its last user has left, and schedules the next
     /// tick. A tick that is scheduled too early is kept: it has no effect except to schedule the right one.
-    pub(super) fn tidy(&mut self, id: Id, timers: &mut Timers, is_draining: bool) {
+    pub(super) fn tidy(&mut self, id: SlotId, timers: &mut Timers, is_draining: bool) {
         let Some(entry) = self.entries.get_mut(id) else {
             return;
         };
@@ -355,7 +350,7 @@ impl Slots {
         timers.set(wake, Due::Slot(id));
     }
 
-    fn drop_slot(&mut self, id: Id, timers: &mut Timers) {
+    fn drop_slot(&mut self, id: SlotId, timers: &mut Timers) {
         let Some(entry) = self.entries.remove(id) else {
             return;
         };
@@ -367,7 +362,7 @@ impl Slots {
         if entry.is_spare {
             let mut spare = service.spare.borrow_mut();
             if spare.len() > 2 * service.slots.borrow().len() + 16 {
-                spare.retain(|id| self.entries.get(*id).is_some());
+                spare.retain(|id| self.entries.contains_key(*id));
             }
         }
         self.note_emptied(service);
@@ -397,7 +392,7 @@ impl Slots {
     /// The sizes of all collections, for tests that check for growth.
     pub(super) fn sizes(&self) -> Vec<usize> {
         vec![
-            self.entries.places(),
+            self.entries.capacity(),
             self.held.capacity(),
             self.left.capacity(),
             self.events.capacity(),

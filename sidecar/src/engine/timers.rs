@@ -4,13 +4,13 @@ use std::{collections::BTreeSet, sync::Arc};
 
 use pawl_lock::{Instant, PolicyName, slot::WaiterId};
 
-use super::{arena::Id, mailbox::Bell};
+use super::{SlotId, mailbox::Bell};
 
 /// Work that is due at an instant.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(super) enum Due {
     /// A slot's tick.
-    Slot(Id),
+    Slot(SlotId),
     /// The renewal of the keys that a waiter has taken while it waits for others.
     Taken(WaiterId),
     /// The end of the grace that a policy's old backend has.

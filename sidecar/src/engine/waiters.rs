@@ -1,6 +1,6 @@
 //! The callers that wait for a lease: a small record each, not a task.
 
-use std::{collections::HashMap, rc::Rc, task::Waker, time::Duration};
+use std::{rc::Rc, task::Waker, time::Duration};
 
 use pawl_lock::{
     Instant, Key, Owner, Ttl,
@@ -9,7 +9,7 @@ use pawl_lock::{
 };
 
 use super::{
-    EngineError, Granted, arena::Id, leases::LeasedKey, service::Service, tally::WaiterCount,
+    EngineError, Granted, IdMap, SlotId, leases::LeasedKey, service::Service, tally::WaiterCount,
 };
 
 /// The answer that a caller gets.
@@ -28,7 +28,7 @@ pub(super) struct Waiter {
     pub(super) wait_until: Instant,
     pub(super) max_hold: Duration,
     /// The slot that it waits at, and the number that the slot knows it by.
-    pub(super) at: Id,
+    pub(super) at: SlotId,
     pub(super) queued_as: WaiterId,
     /// Set while the slot has it, in its queue or in a call.
     pub(super) queued: Option<WaiterCount>,
@@ -75,9 +75,9 @@ impl Waiter {
 /// Every waiter of the engine.
 #[derive(Debug, Default)]
 pub(super) struct Waiters {
-    all: HashMap<WaiterId, Waiter>,
+    all: IdMap<WaiterId, Waiter>,
     /// Of a waiter for several keys that waits for a later one: its number at that slot to its own.
-    aliases: HashMap<WaiterId, WaiterId>,
+    aliases: IdMap<WaiterId, WaiterId>,
     last_waiter: u64,
 }
 
@@ -112,7 +112,7 @@ impl Waiters {
     }
 
     /// Moves a waiter for several keys to the slot of its next key, under a new number there.
-    pub(super) fn move_to(&mut self, id: WaiterId, slot: Id) {
+    pub(super) fn move_to(&mut self, id: WaiterId, slot: SlotId) {
         let alias = self.next_waiter();
         if let Some(waiter) = self.all.get_mut(&id) {
             waiter.at = slot;
@@ -130,7 +130,7 @@ impl Waiters {
     }
 
     /// Takes a waiter out of its slot's queue. Nothing if it is in none.
-    pub(super) fn stop_waiting(&mut self, id: WaiterId) -> Option<(Id, WaiterId, WaiterCount)> {
+    pub(super) fn stop_waiting(&mut self, id: WaiterId) -> Option<(SlotId, WaiterId, WaiterCount)> {
         let waiter = self.all.get_mut(&id)?;
         let queued = waiter.queued.take()?;
         self.aliases.remove(&waiter.queued_as);
