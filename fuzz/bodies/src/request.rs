@@ -2,109 +2,62 @@
 
 use pawl_lock::Key;
 use pawl_sidecar::api::{
-    http1::{
-        chunked::Chunked,
-        guard::{Framing, Head, Hosts, MAX_BODY, MAX_HEAD, MAX_TARGET, Reject, Scanner, inspect},
-    },
     json,
     path::{self, Route},
+    request::{Arrived, MAX_BODY, MAX_HEAD, MAX_TARGET, Request},
 };
 
-const OURS: Hosts = Hosts::Loopback { port: 8080 };
+const PORT: Option<u16> = Some(8080);
 
-/// A request is parsed the same in whatever pieces it arrives. An accepted request is within all bounds, and if it is
-/// accepted from a foreign host, it is accepted from any host.
+/// Later bytes change no verdict, so a request is the same in whatever pieces it arrives. An accepted request is within all
+/// bounds, and is accepted on a Unix socket too.
 pub fn request(input: &[u8]) {
-    let whole = head_end(input, input.len());
-    for piece in [1, 7] {
-        assert_eq!(head_end(input, piece), whole, "in pieces of {piece}");
-    }
-    let Ok(Some(end)) = whole else {
-        return;
-    };
-    assert!(end <= MAX_HEAD);
-    let (head, rest) = input.split_at(end);
-    assert!(head.ends_with(b"\r\n\r\n"));
-    let anywhere = inspect(head, Hosts::Any);
-    let Ok(head) = inspect(head, OURS) else {
-        return;
-    };
-    assert_eq!(anywhere.as_ref(), Ok(&head));
-    taken(&head);
-    if let Some(body) = body(head.body, rest) {
-        fields(body.as_slice());
-    }
-}
-
-/// The end of the head if it arrives in pieces of this size.
-fn head_end(input: &[u8], piece: usize) -> Result<Option<usize>, Reject> {
-    let mut scanner = Scanner::default();
-    let mut seen = 0;
-    while seen < input.len() {
-        seen = input.len().min(seen + piece);
-        match scanner.scan(&input[..seen]) {
-            Ok(None) => {}
-            ended => return ended,
+    let whole = Request::read(input, PORT);
+    for end in (0..input.len()).step_by(1 + input.len() / 256) {
+        match Request::read(&input[..end], PORT) {
+            Ok(Arrived::Expectation | Arrived::Partial) => {}
+            Ok(early) => assert_eq!(whole, Ok(early), "after {end} bytes"),
+            Err(_) => assert!(whole.is_err(), "after {end} bytes"),
         }
     }
-    Ok(None)
+    let Ok(Arrived::Whole(request)) = &whole else {
+        return;
+    };
+    assert_eq!(Request::read(input, None), whole);
+    let head = input[..request.length]
+        .windows(4)
+        .position(|end| end == b"\r\n\r\n");
+    assert!(head.is_some_and(|head| head + 4 <= MAX_HEAD));
+    taken(request);
+    fields(&request.body);
 }
 
-/// No value of an accepted head can end a line or a field elsewhere, or exceeds its maximum length.
-fn taken(head: &Head<'_>) {
-    assert!(head.path.starts_with('/'));
-    let target = head.path.len() + head.query.map_or(0, |query| query.len() + 1);
-    assert!(target <= MAX_TARGET);
-    for text in [head.method, head.path, head.query.unwrap_or_default()] {
+/// No value of an accepted request can end a line or a field elsewhere, or exceeds its maximum length.
+fn taken(request: &Request<'_>) {
+    assert!(request.path.starts_with('/'));
+    assert!(request.path.len() + request.query.len() <= MAX_TARGET);
+    assert!(request.body.len() <= MAX_BODY);
+    for text in [request.method, request.path, request.query] {
         assert!(text.bytes().all(|byte| byte.is_ascii_graphic()), "{text:?}");
     }
-    let fields = &head.fields;
+    let headers = &request.headers;
     let values = [
-        fields.content_type,
-        fields.accept,
-        fields.authorization,
-        fields.idempotency_key,
-        fields.traceparent,
-        fields.tracestate,
+        headers.content_type,
+        headers.accept,
+        headers.authorization,
+        headers.idempotency_key,
+        headers.traceparent,
+        headers.tracestate,
     ];
     for value in values.into_iter().flatten() {
         let is_plain = |byte: &u8| *byte == b'\t' || !byte.is_ascii_control();
         assert!(value.iter().all(is_plain), "{value:?}");
     }
-    if let Framing::Length(length) = head.body {
-        assert!(length <= MAX_BODY);
-    }
-    if let Some(Route::Lock { key, .. } | Route::Fence { key, .. }) = Route::parse(head.path)
+    if let Some(Route::Lock { key, .. } | Route::Fence { key, .. }) = Route::parse(request.path)
         && let Ok(key) = path::key(key)
     {
         assert_eq!(Key::try_new(key.as_str()), Ok(key));
     }
-}
-
-fn body(framing: Framing, rest: &[u8]) -> Option<Vec<u8>> {
-    let Framing::Length(length) = framing else {
-        let whole = unchunked(rest, rest.len().max(1));
-        for piece in [1, 5] {
-            assert_eq!(unchunked(rest, piece), whole, "in pieces of {piece}");
-        }
-        let (body, used) = whole.ok()??;
-        assert!(used <= rest.len() && body.len() <= MAX_BODY);
-        return Some(body);
-    };
-    rest.get(..length).map(<[u8]>::to_vec)
-}
-
-/// The body, and the number of bytes that it used of `rest`.
-fn unchunked(rest: &[u8], piece: usize) -> Result<Option<(Vec<u8>, usize)>, Reject> {
-    let mut chunked = Chunked::default();
-    let mut used = 0;
-    for part in rest.chunks(piece) {
-        used += chunked.feed(part)?;
-        if let Some(body) = chunked.finish() {
-            return Ok(Some((body, used)));
-        }
-    }
-    Ok(None)
 }
 
 /// Each field has at most one meaning, and refusals are short.

@@ -6,10 +6,10 @@ use pawl_kit::telemetry::RequestTrace;
 
 use super::{
     Api,
+    checked::Request,
     error::ApiError,
     path,
     reply::Caller,
-    request::Request,
     step::Step,
     stream::Stream,
     terms::{self, Terms},
@@ -147,7 +147,7 @@ fn begin(
 
 /// Whether the caller wants the lease as an event stream.
 fn wants_stream(request: &Request<'_>) -> bool {
-    let accept = request.head.fields.accept.unwrap_or_default();
+    let accept = request.head.headers.accept.unwrap_or_default();
     accept.split(|byte| *byte == b',').any(|range| {
         let kind = range.split(|byte| *byte == b';').next().unwrap_or_default();
         kind.trim_ascii().eq_ignore_ascii_case(b"text/event-stream") && !is_refused(range)

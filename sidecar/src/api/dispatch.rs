@@ -7,25 +7,28 @@ use pawl_kit::telemetry::RequestTrace;
 
 use super::{
     Api, acquire,
+    checked::Request,
     error::ApiError,
-    events, fence,
-    http1::guard::{Fields, Head},
-    inspect, lease, overview,
+    events, fence, inspect, lease, overview,
     path::Route,
     release, renew,
-    request::Request,
+    request::{Headers, Request as Head},
     step::Step,
 };
 use crate::transport::Socket;
 
 /// Finds the verb, which answers at once or leaves a step that waits.
-pub(super) fn begin(api: &Rc<Api>, head: &Head<'_>, body: &[u8], socket: &Socket) -> Step {
+pub(super) fn begin(api: &Rc<Api>, head: &Head<'_>, socket: &Socket) -> Step {
     let Some(route) = Route::parse(head.path) else {
         let trace = trace(head, "");
         return Step::done(Err(ApiError::UnknownPath), trace);
     };
     let trace = trace(head, route.pattern());
-    let request = Request { head, body, socket };
+    let request = Request {
+        head,
+        body: &head.body,
+        socket,
+    };
     let verdict = match (route, head.method) {
         (Route::Lock { policy, key }, "POST") => {
             return acquire::one(api, &request, policy, key, trace);
@@ -53,11 +56,11 @@ pub(super) fn begin(api: &Rc<Api>, head: &Head<'_>, body: &[u8], socket: &Socket
 
 fn trace(head: &Head<'_>, pattern: &'static str) -> RequestTrace {
     let method = Method::from_bytes(head.method.as_bytes()).unwrap_or_default();
-    RequestTrace::begin(&trace_headers(&head.fields), &method, pattern)
+    RequestTrace::begin(&trace_headers(&head.headers), &method, pattern)
 }
 
 /// The trace headers; no allocation where there are none.
-fn trace_headers(fields: &Fields<'_>) -> HeaderMap {
+fn trace_headers(fields: &Headers<'_>) -> HeaderMap {
     let mut headers = HeaderMap::new();
     for (name, value) in [
         ("traceparent", fields.traceparent),

@@ -4,7 +4,7 @@ use std::rc::Rc;
 
 use pawl_kit::telemetry::RequestTrace;
 
-use super::{Api, error::ApiError, request::Request, step::Step, stream::Stream};
+use super::{Api, checked::Request, error::ApiError, step::Step, stream::Stream};
 
 pub(super) fn begin(api: &Rc<Api>, request: &Request<'_>, id: &str, trace: RequestTrace) -> Step {
     let begun = (|| {

@@ -7,11 +7,11 @@ use pawl_lock::{FencingToken, backend::FenceVerdict};
 
 use super::{
     Api,
+    checked::Request,
     error::ApiError,
     json::{self, BodyError},
     path,
     reply::Reply,
-    request::Request,
     step::Step,
     view,
 };

@@ -4,7 +4,7 @@ use std::rc::Rc;
 
 use pawl_kit::telemetry::RequestTrace;
 
-use super::{Api, error::ApiError, path, reply::Reply, request::Request, step::Step, view};
+use super::{Api, checked::Request, error::ApiError, path, reply::Reply, step::Step, view};
 
 pub(super) fn begin(
     api: &Rc<Api>,

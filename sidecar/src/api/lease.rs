@@ -2,8 +2,8 @@
 
 use super::{
     Api,
+    checked::Request,
     reply::{Reply, Verdict},
-    request::Request,
     view,
 };
 

@@ -6,9 +6,9 @@ use pawl_kit::telemetry::RequestTrace;
 
 use super::{
     Api,
+    checked::Request,
     error::ApiError,
     reply::{Caller, Reply, Verdict},
-    request::Request,
     step::Step,
 };
 use crate::engine::LeaseError;
@@ -42,11 +42,11 @@ fn verdict(released: Result<(), LeaseError>) -> Verdict {
 }
 
 /// `?confirm=true`.
-fn confirm(query: Option<&str>) -> Result<bool, ApiError> {
+fn confirm(query: &str) -> Result<bool, ApiError> {
     match query {
-        None | Some("" | "confirm=false") => Ok(false),
-        Some("confirm=true") => Ok(true),
-        Some(_) => Err(ApiError::Parameter(
+        "" | "confirm=false" => Ok(false),
+        "confirm=true" => Ok(true),
+        _ => Err(ApiError::Parameter(
             "the only query parameter of a release is confirm, true or false",
         )),
     }

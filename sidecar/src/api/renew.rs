@@ -6,10 +6,10 @@ use pawl_kit::telemetry::RequestTrace;
 
 use super::{
     Api,
+    checked::Request,
     error::ApiError,
     json,
     reply::{Caller, Reply},
-    request::Request,
     step::Step,
     view,
 };

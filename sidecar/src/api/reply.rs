@@ -2,11 +2,10 @@
 
 use std::rc::Rc;
 
-use http::StatusCode;
 use pawl_kit::telemetry::RequestTrace;
 use pawl_lock::Instant;
 
-use super::{Api, error::ApiError, http1::response::Answer, view};
+use super::{Api, error::ApiError, response::Response, view};
 use crate::{
     engine::Granted,
     frontend::{Delivery, Outcome},
@@ -14,7 +13,7 @@ use crate::{
 
 /// An answer, and the grant that it delivers.
 pub(super) struct Reply {
-    pub(super) answer: Answer,
+    pub(super) answer: Response,
     pub(super) delivery: Option<Rc<Delivery>>,
 }
 
@@ -45,8 +44,8 @@ impl Caller {
     }
 }
 
-impl From<Answer> for Reply {
-    fn from(answer: Answer) -> Self {
+impl From<Response> for Reply {
+    fn from(answer: Response) -> Self {
         Self {
             answer,
             delivery: None,
@@ -57,12 +56,12 @@ impl From<Answer> for Reply {
 impl Reply {
     /// 200 with JSON.
     pub(super) fn json(body: Vec<u8>) -> Self {
-        Answer::json(body).into()
+        Response::json(body).into()
     }
 
     /// 204.
     pub(super) fn no_content() -> Self {
-        Answer::empty(StatusCode::NO_CONTENT).into()
+        Response::no_content().into()
     }
 
     /// A lease that was granted.
@@ -74,7 +73,7 @@ impl Reply {
     ) -> Self {
         let times = (caller.asked, api.engine().clock().now());
         Self {
-            answer: Answer::json(view::grant(granted, caller.is_several, times)),
+            answer: Response::json(view::grant(granted, caller.is_several, times)),
             delivery: Some(delivery),
         }
     }
@@ -100,7 +99,7 @@ impl Reply {
 impl TracedReply {
     /// A verb's result as a reply.
     pub(super) fn new(verdict: Verdict, trace: RequestTrace) -> Self {
-        let reply = verdict.unwrap_or_else(|error| error.answer(trace.trace_id()).into());
+        let reply = verdict.unwrap_or_else(|error| error.response(trace.trace_id()).into());
         Self { reply, trace }
     }
 }

@@ -6,9 +6,9 @@ use pawl_lock::{
 };
 
 use super::{
+    checked::Request,
     error::ApiError,
     json::{self, BodyError, Given},
-    request::Request,
 };
 use crate::engine::Options;
 

@@ -68,7 +68,7 @@ impl Processes {
     /// # Errors
     /// [`ProcessError`].
     pub(super) fn watch(&self, socket: &Socket) -> Result<Ended, ProcessError> {
-        let Socket::Unix(socket) = socket else {
+        let Socket::Right(socket) = socket else {
             return Err(ProcessError::Tcp);
         };
         if Rc::strong_count(&self.watched) > self.max {

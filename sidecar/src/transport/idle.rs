@@ -19,14 +19,14 @@ pub(crate) struct IdleSet {
     clock: Clock,
     max: usize,
     next: Cell<u64>,
-    waiting: RefCell<BTreeMap<u64, Waiting>>,
+    waiting: RefCell<BTreeMap<u64, Sleeper>>,
     is_closed: Cell<bool>,
 }
 
 #[derive(Debug)]
-struct Waiting {
+struct Sleeper {
     since: Instant,
-    waker: Option<Waker>,
+    waker: Waker,
 }
 
 /// A connection's place in the set, given up when it is dropped.
@@ -54,8 +54,10 @@ impl IdleSet {
         self.next.set(number + 1);
         if !self.is_closed.get() {
             let since = self.clock.now();
-            let waiting = Waiting { since, waker: None };
-            self.waiting.borrow_mut().insert(number, waiting);
+            let waker = Waker::noop().clone();
+            self.waiting
+                .borrow_mut()
+                .insert(number, Sleeper { since, waker });
             if self.waiting.borrow().len() > self.max {
                 self.end_longest();
             }
@@ -65,20 +67,17 @@ impl IdleSet {
 
     /// Ends the connection that waits longest; `false` if none waits.
     pub(crate) fn end_longest(&self) -> bool {
-        let longest = self.waiting.borrow_mut().pop_first();
-        match longest {
-            Some((_, waiting)) => {
-                waiting.end();
-                true
-            }
-            None => false,
-        }
+        let Some((_, longest)) = self.waiting.borrow_mut().pop_first() else {
+            return false;
+        };
+        longest.waker.wake();
+        true
     }
 
     /// Ends the connections that wait longer than [`MAX_IDLE`].
     pub(crate) fn end_overdue(&self) {
         let now = self.clock.now();
-        let is_overdue = |waiting: &Waiting| now.saturating_since(waiting.since) >= MAX_IDLE;
+        let is_overdue = |waiting: &Sleeper| now.saturating_since(waiting.since) >= MAX_IDLE;
         while self
             .waiting
             .borrow()
@@ -97,23 +96,12 @@ impl IdleSet {
     }
 }
 
-impl Waiting {
-    fn end(self) {
-        if let Some(waker) = self.waker {
-            waker.wake();
-        }
-    }
-}
-
 impl Idle<'_> {
     /// Ready when the connection has to end.
     pub(crate) fn poll_ended(&self, cx: &mut Context<'_>) -> Poll<()> {
         match self.set.waiting.borrow_mut().get_mut(&self.number) {
             Some(waiting) => {
-                match &mut waiting.waker {
-                    Some(waker) => waker.clone_from(cx.waker()),
-                    none => *none = Some(cx.waker().clone()),
-                }
+                waiting.waker.clone_from(cx.waker());
                 Poll::Pending
             }
             None => Poll::Ready(()),

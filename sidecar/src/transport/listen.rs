@@ -10,7 +10,7 @@ use std::{
 
 use tokio::net::{TcpListener, TcpSocket, UnixListener};
 
-use super::socket::Socket;
+use super::Socket;
 use crate::audience::Audience;
 
 /// Connections that the system keeps until they are accepted.
@@ -190,11 +190,11 @@ impl Listener {
             Self::Tcp { listener, .. } => listener.poll_accept(cx).map_ok(|(socket, _)| {
                 // Answers are written whole, so waiting for more bytes would only delay them. So does a failure of this call.
                 let _ = socket.set_nodelay(true);
-                Socket::Tcp(socket)
+                Socket::Left(socket)
             }),
             Self::Unix { listener, .. } => listener
                 .poll_accept(cx)
-                .map_ok(|(socket, _)| Socket::Unix(socket)),
+                .map_ok(|(socket, _)| Socket::Right(socket)),
         }
     }
 }

@@ -10,23 +10,12 @@ const KEPT_CAPACITY: usize = 8 * 1024;
 const NEW_CAPACITY: usize = 2 * 1024;
 
 /// Spare buffers, all empty. Connections that wait have none, so the memory follows the work and not the connections.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Pool {
     spare: RefCell<Vec<Vec<u8>>>,
-    /// The most bytes of a caller that are kept unread.
-    pub(super) max_unread: usize,
 }
 
 impl Pool {
-    /// For connections whose largest request has so many bytes.
-    pub(crate) const fn new(max_request: usize) -> Self {
-        Self {
-            spare: RefCell::new(Vec::new()),
-            // One byte more shows that a request is too large.
-            max_unread: max_request + 1,
-        }
-    }
-
     /// An empty buffer.
     pub(crate) fn take(&self) -> Vec<u8> {
         let spare = self.spare.borrow_mut().pop();

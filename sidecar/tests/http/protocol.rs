@@ -149,28 +149,10 @@ fn no_foreign_or_double_host_is_answered() {
 }
 
 #[test]
-fn an_absolute_target_is_served_if_its_host_is_ours() {
-    let sidecar = Sidecar::start();
-    let port = sidecar.address.port();
-    let get = |target: &str| format!("GET {target} HTTP/1.1\r\nHost: localhost\r\n\r\n");
-    for authority in ["localhost".to_owned(), format!("127.0.0.1:{port}")] {
-        let bytes = get(&format!("http://{authority}/v1/locks/p"));
-        let answer = sidecar.connect().send(bytes).answer();
-        assert_eq!(
-            (answer.status, &answer.json()["policy"]),
-            (200, &"p".into())
-        );
-    }
-    assert_eq!(
-        send(&sidecar, &get("http://example.com/v1/locks/p")),
-        (421, "misdirected_request".into())
-    );
-}
-
-#[test]
 fn a_target_that_is_no_path_is_400() {
     let sidecar = Sidecar::start();
     for target in [
+        "http://localhost/v1/locks/p",
         "https://localhost/v1/locks/p",
         "*",
         "localhost:80",
@@ -310,13 +292,15 @@ fn other_protocols_are_closed() {
 }
 
 #[test]
-fn http_1_0_is_answered_and_closed_unless_it_asks_otherwise() {
+fn http_1_0_is_answered_and_closed() {
     let sidecar = Sidecar::start();
     let mut raw = sidecar.connect();
     raw.send("GET /v1/locks/p HTTP/1.0\r\nHost: localhost\r\nConnection: keep-alive\r\n\r\n");
-    assert_eq!(raw.answer().header("connection"), Some("keep-alive"));
-    raw.send("GET /v1/locks/p HTTP/1.0\r\nHost: localhost\r\n\r\n");
-    assert_eq!(raw.answer().header("connection"), Some("close"));
+    let answer = raw.answer();
+    assert_eq!(
+        (answer.status, answer.header("connection")),
+        (200, Some("close"))
+    );
     raw.ends();
 }
 

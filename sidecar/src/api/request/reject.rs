@@ -1,4 +1,4 @@
-//! The reasons to refuse a request by its head.
+//! The reasons to refuse a request by its bytes.
 
 /// The reason to refuse a request. The connection is closed after each of these, because the next request on it cannot
 /// be found safely.
@@ -11,12 +11,9 @@ pub enum Reject {
     /// The head or the body's framing is not well-formed, or ambiguous.
     #[error("{0}")]
     Malformed(&'static str),
-    /// The request target is not a path.
-    #[error("the request target is refused: {0}")]
-    Target(&'static str),
-    /// `Host` is missing, double or malformed.
-    #[error("Host is refused: {0}")]
-    Host(&'static str),
+    /// A header that may stand once is there twice.
+    #[error("{0} is given twice")]
+    Twice(&'static str),
     /// `Host` names another server.
     #[error("Host names another server than this one; call localhost, 127.0.0.1 or [::1]")]
     ForeignHost,
@@ -32,7 +29,7 @@ pub enum Reject {
     /// There are too many header fields.
     #[error("the request has more than 64 headers")]
     TooManyHeaders,
-    /// The body is too long, or its chunks have more framing than the longest body needs.
+    /// The body is too long, or its chunks have too much framing.
     #[error("the body is longer than 32 KiB")]
     BodyTooLarge,
     /// The body is compressed.
@@ -44,7 +41,28 @@ pub enum Reject {
     /// The version of HTTP is not supported.
     #[error("only HTTP/1.1 and HTTP/1.0 are supported")]
     Version,
-    /// The head or the body did not arrive in time.
+    /// The request did not arrive in time.
     #[error("the request did not arrive within 5 s")]
     Slow,
+}
+
+impl Reject {
+    /// The reason for a fault that httparse found in the head that `bytes` begin with.
+    pub(super) fn of_head(error: httparse::Error, bytes: &[u8]) -> Self {
+        use httparse::Error;
+        let mut lines = bytes.split(|byte| matches!(byte, b'\r' | b'\n'));
+        let line = lines.next().unwrap_or_default();
+        let version = line.rsplit(|byte| *byte == b' ').next().unwrap_or_default();
+        match error {
+            Error::TooManyHeaders => Self::TooManyHeaders,
+            Error::HeaderName => Self::Malformed("a header's name is not a token"),
+            Error::HeaderValue => Self::Malformed("a header's value has a control byte"),
+            Error::NewLine => Self::Malformed("a line does not end with CR LF"),
+            _ if matches!(version, b"HTTP/1.1" | b"HTTP/1.0") => {
+                Self::Malformed("the request line is not a method, a target and a version")
+            }
+            _ if version.starts_with(b"HTTP/") && !line.starts_with(b"PRI ") => Self::Version,
+            _ => Self::NotHttp,
+        }
+    }
 }

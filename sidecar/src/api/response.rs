@@ -1,0 +1,138 @@
+//! The bytes of answers.
+
+use std::{borrow::Cow, io::Write};
+
+use http::StatusCode;
+
+use super::request::Form;
+
+/// A whole answer.
+#[derive(Debug)]
+pub(super) struct Response {
+    pub(super) status: StatusCode,
+    /// The header lines besides those that all answers have, each with its CR LF.
+    pub(super) headers: Cow<'static, str>,
+    pub(super) body: Vec<u8>,
+}
+
+impl Response {
+    /// 204.
+    pub(super) const fn no_content() -> Self {
+        Self {
+            status: StatusCode::NO_CONTENT,
+            headers: Cow::Borrowed(""),
+            body: Vec::new(),
+        }
+    }
+
+    /// 200 with JSON.
+    pub(super) fn json(body: Vec<u8>) -> Self {
+        Self {
+            status: StatusCode::OK,
+            headers: Cow::Borrowed("content-type: application/json\r\n"),
+            body,
+        }
+    }
+
+    /// Appends the answer. `date` is the value of `Date`.
+    pub(super) fn write(&self, out: &mut Vec<u8>, form: Form, date: &str) {
+        begin(out, self.status, date);
+        out.extend_from_slice(self.headers.as_bytes());
+        if self.status != StatusCode::NO_CONTENT {
+            append(out, format_args!("content-length: {}\r\n", self.body.len()));
+        }
+        if !form.keep_alive {
+            out.extend_from_slice(b"connection: close\r\n");
+        }
+        out.extend_from_slice(b"\r\n");
+        if !form.is_head {
+            out.extend_from_slice(&self.body);
+        }
+    }
+}
+
+/// Appends the head of an event stream. It is the last answer of its connection.
+pub(super) fn write_stream_head(out: &mut Vec<u8>, form: Form, date: &str) {
+    begin(out, StatusCode::OK, date);
+    out.extend_from_slice(b"content-type: text/event-stream\r\nconnection: close\r\n");
+    if !form.is_http10 {
+        out.extend_from_slice(b"transfer-encoding: chunked\r\n");
+    }
+    out.extend_from_slice(b"\r\n");
+}
+
+/// Appends a piece of an event stream. An empty piece ends the stream.
+pub(super) fn write_piece(out: &mut Vec<u8>, form: Form, piece: &str) {
+    if form.is_http10 {
+        out.extend_from_slice(piece.as_bytes());
+    } else {
+        append(out, format_args!("{:x}\r\n{piece}\r\n", piece.len()));
+    }
+}
+
+/// Appends the status line and the common headers. Answers must not be cached, because they are true only for an
+/// instant.
+fn begin(out: &mut Vec<u8>, status: StatusCode, date: &str) {
+    let reason = status.canonical_reason().unwrap_or_default();
+    let common = "\r\ncache-control: no-store\r\ndate: ";
+    for text in [
+        "HTTP/1.1 ",
+        status.as_str(),
+        " ",
+        reason,
+        common,
+        date,
+        "\r\n",
+    ] {
+        out.extend_from_slice(text.as_bytes());
+    }
+}
+
+fn append(out: &mut Vec<u8>, text: std::fmt::Arguments<'_>) {
+    out.write_fmt(text).expect("a vector takes everything");
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn written(response: &Response, keep_alive: bool) -> String {
+        let form = Form {
+            keep_alive,
+            ..Form::default()
+        };
+        let mut out = Vec::new();
+        response.write(&mut out, form, "DATE");
+        String::from_utf8(out).unwrap()
+    }
+
+    #[test]
+    fn an_answer_says_its_length_unless_it_can_have_none() {
+        assert_eq!(
+            written(&Response::json(b"{}".to_vec()), true),
+            "HTTP/1.1 200 OK\r\ncache-control: no-store\r\ndate: DATE\r\ncontent-type: application/json\r\n\
+             content-length: 2\r\n\r\n{}"
+        );
+        assert_eq!(
+            written(&Response::no_content(), false),
+            "HTTP/1.1 204 No Content\r\ncache-control: no-store\r\ndate: DATE\r\nconnection: close\r\n\r\n"
+        );
+    }
+
+    #[test]
+    fn pieces_are_chunks_where_they_are_understood() {
+        for (is_http10, expected) in [
+            (false, "11\r\n0123456789abcdef!\r\n0\r\n\r\n"),
+            (true, "0123456789abcdef!"),
+        ] {
+            let form = Form {
+                is_http10,
+                ..Form::default()
+            };
+            let mut out = Vec::new();
+            write_piece(&mut out, form, "0123456789abcdef!");
+            write_piece(&mut out, form, "");
+            assert_eq!(out, expected.as_bytes());
+        }
+    }
+}
