@@ -10,7 +10,7 @@
 use std::{rc::Rc, time::Duration};
 
 use crate::{
-    engine::{Engine, Granted, Keys, LeaseError, LeaseId, Options, Policy},
+    engine::{Engine, EngineError, Keys, LeaseId, LeaseInfo, Options, Policy},
     token::Token,
     transport::Socket,
 };
@@ -54,7 +54,7 @@ impl Frontend {
 
     /// Hands a grant to its caller, and binds it to the caller's process if that was asked for. The lease is given up
     /// unless [`Delivery::done`] is called.
-    pub(crate) fn deliver(&self, granted: &Granted, process: Option<Ended>) -> Rc<Delivery> {
+    pub(crate) fn deliver(&self, granted: &LeaseInfo, process: Option<Ended>) -> Rc<Delivery> {
         bind(&self.engine, granted, process);
         Delivery::new(&self.engine, granted.lease_id, None)
     }
@@ -112,22 +112,16 @@ impl Frontend {
     /// is that of callers without an answer, if there are any.
     pub(crate) fn granted_again(
         &self,
-        granted: &Granted,
+        granted: &LeaseInfo,
         delivery: Option<Rc<Delivery>>,
-    ) -> Result<(Granted, Rc<Delivery>), LeaseError> {
-        let info = self.engine.lease(&granted.lease_id)?;
-        let granted = Granted {
-            deadline: info.deadline,
-            valid_until: info.valid_until,
-            ttl: info.ttl,
-            ..granted.clone()
-        };
+    ) -> Result<(LeaseInfo, Rc<Delivery>), EngineError> {
+        let granted = self.engine.lease(&granted.lease_id)?;
         let delivery = delivery.unwrap_or_else(|| Delivery::again(&self.engine, granted.lease_id));
         Ok((granted, delivery))
     }
 }
 
-fn bind(engine: &Engine, granted: &Granted, process: Option<Ended>) {
+fn bind(engine: &Engine, granted: &LeaseInfo, process: Option<Ended>) {
     if let Some(ended) = process {
         // An error means that the lease has ended already.
         let _ = engine.release_when(&granted.lease_id, ended);

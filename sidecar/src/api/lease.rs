@@ -11,5 +11,8 @@ pub(super) fn answer(api: &Api, request: &Request<'_>, id: &str) -> Verdict {
     request.check_no_query()?;
     request.check_empty()?;
     let id = api.frontend.lease(id, request.credentials())?;
-    Ok(Reply::json(view::lease(&api.engine().lease(&id)?)))
+    Ok(Reply::json(view::lease(
+        &api.engine().lease(&id)?,
+        api.engine().clock().now(),
+    )))
 }

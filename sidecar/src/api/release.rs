@@ -11,7 +11,7 @@ use super::{
     reply::{Caller, Reply, Verdict},
     step::Step,
 };
-use crate::engine::LeaseError;
+use crate::engine::EngineError;
 
 pub(super) fn begin(api: &Rc<Api>, request: &Request<'_>, id: &str, trace: RequestTrace) -> Step {
     let asked = (|| {
@@ -35,7 +35,7 @@ pub(super) fn begin(api: &Rc<Api>, request: &Request<'_>, id: &str, trace: Reque
     }
 }
 
-fn verdict(released: Result<(), LeaseError>) -> Verdict {
+fn verdict(released: Result<(), EngineError>) -> Verdict {
     released
         .map(|()| Reply::no_content())
         .map_err(ApiError::from)

@@ -23,7 +23,12 @@ pub(super) fn begin(api: &Rc<Api>, request: &Request<'_>, id: &str, trace: Reque
     match asked {
         Ok((id, ttl, None)) => {
             let engine = api.engine().clone();
-            let work = async move { Ok(Reply::json(view::lease(&engine.renew(&id, ttl).await?))) };
+            let work = async move {
+                Ok(Reply::json(view::lease(
+                    &engine.renew(&id, ttl).await?,
+                    engine.clock().now(),
+                )))
+            };
             Step::run(work, trace)
         }
         Ok((id, ttl, Some(key))) => {

@@ -7,7 +7,7 @@ use pawl_lock::Instant;
 
 use super::{Api, error::ApiError, response::Response, view};
 use crate::{
-    engine::Granted,
+    engine::LeaseInfo,
     frontend::{Delivery, Outcome},
 };
 
@@ -67,7 +67,7 @@ impl Reply {
     /// A lease that was granted.
     pub(super) fn granted(
         api: &Api,
-        granted: &Granted,
+        granted: &LeaseInfo,
         delivery: Rc<Delivery>,
         caller: Caller,
     ) -> Self {
@@ -90,7 +90,10 @@ impl Reply {
                 let (granted, delivery) = api.frontend.granted_again(granted, delivery)?;
                 Self::granted(api, &granted, delivery, caller)
             }
-            Outcome::Renewed(id) => Self::json(view::lease(&api.engine().lease(id)?)),
+            Outcome::Renewed(id) => Self::json(view::lease(
+                &api.engine().lease(id)?,
+                api.engine().clock().now(),
+            )),
             Outcome::Released => Self::no_content(),
         })
     }

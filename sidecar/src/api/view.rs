@@ -7,7 +7,7 @@ use pawl_lock::{FencingToken, Instant, lease::Renew};
 use serde::Serialize;
 
 use super::error::loss_detail;
-use crate::engine::{Granted, HolderInfo, KeyGrant, KeyInfo, LeaseInfo, PolicyView};
+use crate::engine::{HolderInfo, KeyGrant, KeyInfo, LeaseInfo, PolicyView};
 
 /// Serializes the body of an answer, or the data of an event.
 pub(super) fn json(value: &impl Serialize) -> Vec<u8> {
@@ -24,7 +24,7 @@ pub(super) fn millis(time: Duration) -> u64 {
 /// A granted lease as it is at `now`, for a caller whose request arrived at `asked`. Both instants belong to this
 /// caller: a replayed grant was waited for by another one.
 pub(super) fn grant(
-    granted: &Granted,
+    granted: &LeaseInfo,
     is_several: bool,
     (asked, now): (Instant, Instant),
 ) -> Vec<u8> {
@@ -58,7 +58,7 @@ pub(super) fn grant(
 }
 
 /// The state of a lease.
-pub(super) fn lease(info: &LeaseInfo) -> Vec<u8> {
+pub(super) fn lease(info: &LeaseInfo, now: Instant) -> Vec<u8> {
     let (one, grants) = match &info.grants[..] {
         [one] => (Some(part(one)), None),
         several => (None, Some(several.iter().map(part).collect())),
@@ -74,7 +74,7 @@ pub(super) fn lease(info: &LeaseInfo) -> Vec<u8> {
             Renew::Manual => "manual",
         },
         ttl_ms: info.ttl.as_millis(),
-        expires_in_ms: millis(info.expires_in),
+        expires_in_ms: millis(info.deadline.left(now)),
         valid_until: info.valid_until,
         granted_at: info.granted_at,
         held_for_ms: millis(info.held_for),

@@ -9,7 +9,7 @@ use super::{
     reply::{Caller, Reply, TracedReply},
 };
 use crate::{
-    engine::{EngineError, Granted, WaiterHandle},
+    engine::{EngineError, LeaseInfo, WaiterHandle},
     frontend::Ended,
 };
 
@@ -35,7 +35,7 @@ impl Waiting {
         self.answered(api, granted)
     }
 
-    fn answered(&mut self, api: &Api, granted: Result<Granted, EngineError>) -> TracedReply {
+    fn answered(&mut self, api: &Api, granted: Result<LeaseInfo, EngineError>) -> TracedReply {
         let verdict = granted.map_err(ApiError::from).map(|granted| {
             let delivery = api.frontend.deliver(&granted, self.process.take());
             Reply::granted(api, &granted, delivery, self.caller)

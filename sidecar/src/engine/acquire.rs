@@ -1,23 +1,60 @@
 //! Acquires: from the request to the slot, and to the refusal or the caller's leaving. [`super::grant`] has the rest.
 
-use std::rc::Rc;
+use std::{rc::Rc, task::Waker, time::Duration};
 
 use pawl_lock::{
-    Instant,
+    Instant, Ttl,
     slot::{Event, Refusal, WaiterId},
 };
 
 use super::{
-    EngineError, Keys, Limit, Options, SlotId,
+    Engine, EngineError, Keys, LeaseInfo, Limit, Options, Policy, SlotId, WaiterHandle,
+    options::{check_ttl, within},
     service::Service,
     state::EngineState,
     waiters::{Progress, Several, Waiter},
 };
 
+impl Engine {
+    /// Requests a lease over one key or several, all or none. Validates the request and queues it. If no server has to
+    /// be asked, the first poll of [`WaiterHandle`] returns the answer.
+    ///
+    /// # Errors
+    /// All errors that need no waiting: [`EngineError::Invalid`], [`EngineError::KeyNotAllowed`],
+    /// [`EngineError::Limit`], [`EngineError::PolicyRefused`], [`EngineError::PolicyDraining`],
+    /// [`EngineError::Draining`], and [`EngineError::UnknownPolicy`] if the policy was removed since it was found.
+    pub fn begin(
+        &self,
+        policy: &Rc<Policy>,
+        keys: impl Into<Keys>,
+        options: Options,
+    ) -> Result<WaiterHandle, EngineError> {
+        let now = self.clock().now();
+        let mut state = self.state();
+        let service = state.serving(policy)?;
+        let begun = state.begin(now, Rc::clone(&service), keys.into(), options);
+        let id = begun.inspect_err(|error| service.metrics.refused(error.category()))?;
+        Ok(WaiterHandle::new(self.clone(), id))
+    }
+
+    /// [`Engine::begin`], awaited. Cancel safe: dropping it gives up the place, or releases a grant that raced.
+    ///
+    /// # Errors
+    /// Those of [`Engine::begin`] and of [`WaiterHandle`].
+    pub async fn acquire(
+        &self,
+        policy: &Rc<Policy>,
+        keys: impl Into<Keys>,
+        options: Options,
+    ) -> Result<LeaseInfo, EngineError> {
+        self.begin(policy, keys, options)?.await
+    }
+}
+
 impl EngineState {
     /// Begins an acquire. Afterwards [`super::waiters::Waiters::take_outcome`] has the answer, if no server had
     /// to be asked.
-    pub(super) fn begin(
+    fn begin(
         &mut self,
         now: Instant,
         service: Rc<Service>,
@@ -25,7 +62,15 @@ impl EngineState {
         options: Options,
     ) -> Result<WaiterId, EngineError> {
         let settings = service.settings();
-        let checked = options.check(&settings, service.backend.profile.min_ttl)?;
+        let ttl = options
+            .ttl
+            .map_or(Ok(settings.ttl), |ttl| check_ttl(ttl, &service))?;
+        let wait = options.wait.unwrap_or(settings.wait);
+        let wait = within("wait", wait, Duration::ZERO, settings.max_wait)?;
+        let max_hold = match options.max_hold {
+            Some(cap) => within("maxHold", cap, Ttl::MIN.as_duration(), settings.max_hold)?,
+            None => settings.max_hold,
+        };
         let (key, rest) = keys.in_reverse()?;
         for key in std::iter::once(&key).chain(&rest) {
             settings.admit(key)?;
@@ -43,17 +88,17 @@ impl EngineState {
             service,
             owner: options.owner.unwrap_or_else(|| self.identity.clone()),
             mode: options.mode,
-            renew: checked.renew,
+            renew: options.renew.unwrap_or(settings.renew),
             attached: options.attached,
-            ttl: checked.ttl,
+            ttl,
             started: now,
-            wait_until: now.saturating_add(checked.wait),
-            max_hold: checked.max_hold,
+            wait_until: now.saturating_add(wait),
+            max_hold,
             at,
             queued_as,
             queued: None,
             several,
-            progress: Progress::Waiting(None),
+            progress: Progress::Waiting(Waker::noop().clone()),
         });
         self.ask_slot(id);
         self.settle(now);
@@ -87,33 +132,24 @@ impl EngineState {
     /// A slot refused a waiter.
     pub(super) fn refused(&mut self, slot: SlotId, queued_as: WaiterId, refusal: Refusal) {
         let id = self.waiters.answered(queued_as);
-        let Some(waiter) = self.waiters.get_mut(id) else {
+        let queued = self
+            .waiters
+            .get_mut(id)
+            .and_then(|waiter| waiter.queued.take());
+        let (Some(queued), Some(entry)) = (queued, self.slots.get(slot)) else {
             return;
         };
-        let Some(queued) = waiter.queued.take() else {
-            return;
-        };
-        let service = Rc::clone(&waiter.service);
         let error = match refusal {
-            Refusal::Held { holder, retry_in } => {
-                let Some(key) = self.slots.get(slot).map(|entry| entry.key.clone()) else {
-                    return;
-                };
-                EngineError::Held {
-                    key,
-                    holder,
-                    retry_after: retry_in,
-                }
-            }
-            Refusal::Backend(error) => EngineError::Backend {
-                retry_after: service.retry_after(&error),
-                error,
+            Refusal::Held { holder, retry_in } => EngineError::Held {
+                key: entry.key.clone(),
+                holder,
+                retry_after: retry_in,
             },
-            Refusal::Draining(_) => self.draining(&service),
+            Refusal::Backend(error) => entry.service.failure(error),
+            Refusal::Draining(_) => self.draining(&entry.service),
         };
         self.slots.leave(slot, queued);
-        self.give_back_taken(id);
-        self.waiters.finish(id, Err(error));
+        self.fail(id, error);
     }
 
     /// Ends a waiter with an error.

@@ -96,7 +96,7 @@ impl EngineState {
                         let service = self.open_service(backend, metrics, &settings);
                         (Phase::Serving(service), Applied::Serving)
                     }
-                    Err(error) => (refused(&error), Applied::Refused(error)),
+                    Err(error) => (Phase::Refused(error.clone()), Applied::Refused(error)),
                 };
                 self.set_policy(settings, phase);
                 applied
@@ -203,10 +203,8 @@ impl EngineState {
     /// Gives the current terms of a service to its slots.
     pub(super) fn renew_terms(&mut self, service: &Service) {
         let terms = service.terms();
-        let slots: Vec<_> = service.slots.borrow().values().copied().collect();
-        for slot in slots {
-            self.slots.push(slot, Event::Terms(Arc::clone(&terms)));
-        }
+        self.slots
+            .push_all(service, || Event::Terms(Arc::clone(&terms)));
     }
 
     /// Ends the leases on an old backend whose grace has passed.
@@ -217,14 +215,10 @@ impl EngineState {
         let Phase::Switching { old, until, .. } = &policy.state().borrow().phase else {
             return;
         };
-        if now < *until {
-            // This timer belongs to an earlier change that was taken back.
-            return;
-        }
-        let slots: Vec<_> = old.slots.borrow().values().copied().collect();
-        for slot in slots {
+        // An earlier timer belongs to a change that was taken back.
+        if now >= *until {
             self.slots
-                .push(slot, Event::Drain(LossReason::PolicyRemoved));
+                .push_all(old, || Event::Drain(LossReason::PolicyRemoved));
         }
     }
 
@@ -246,7 +240,7 @@ impl EngineState {
             service.close();
             let next = match &policy.state().borrow().phase {
                 Phase::Switching { next, until, .. } => Some((Opened::clone(next), *until)),
-                Phase::Serving(_) | Phase::Refused { .. } | Phase::Removed(_) => None,
+                Phase::Serving(_) | Phase::Refused(_) | Phase::Removed(_) => None,
             };
             let Some((next, until)) = next else {
                 self.policies.remove(&name);
@@ -293,11 +287,4 @@ fn open(opener: &dyn Opener, config: &BackendConfig) -> Result<Opened, OpenError
         profile,
         config: config.clone(),
     })
-}
-
-fn refused(error: &OpenError) -> Phase {
-    Phase::Refused {
-        reason: error.reason,
-        message: error.message.clone(),
-    }
 }

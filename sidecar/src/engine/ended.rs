@@ -4,7 +4,7 @@ use std::{collections::VecDeque, time::Duration};
 
 use pawl_lock::{Instant, LossReason};
 
-use super::{IdMap, LeaseError, LeaseId};
+use super::{EngineError, IdMap, LeaseId};
 
 /// How a lease ended.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -15,7 +15,7 @@ pub(super) enum End {
     Confirmed,
 }
 
-impl From<End> for LeaseError {
+impl From<End> for EngineError {
     fn from(end: End) -> Self {
         match end {
             End::Lost(reason) => Self::Lost { reason },
@@ -77,7 +77,7 @@ impl Ended {
     }
 
     /// Whether the backend has said that the lease is released; otherwise the error of a call on it.
-    pub(super) fn confirmed(&self, id: &LeaseId) -> Result<(), LeaseError> {
+    pub(super) fn confirmed(&self, id: &LeaseId) -> Result<(), EngineError> {
         match self.known.get(id) {
             Some(End::Confirmed) => Ok(()),
             _ => Err(self.error(id)),
@@ -90,12 +90,12 @@ impl Ended {
         self.known.len()
     }
 
-    /// The error of a call on a lease that has ended; [`LeaseError::Unknown`] if its end is not, or no longer,
+    /// The error of a call on a lease that has ended; [`EngineError::UnknownLease`] if its end is not, or no longer,
     /// remembered.
-    pub(super) fn error(&self, id: &LeaseId) -> LeaseError {
+    pub(super) fn error(&self, id: &LeaseId) -> EngineError {
         self.known
             .get(id)
-            .map_or(LeaseError::Unknown, |end| (*end).into())
+            .map_or(EngineError::UnknownLease, |end| (*end).into())
     }
 }
 
@@ -112,14 +112,14 @@ mod tests {
         ended.change(now, lost, End::Lost(LossReason::Expired));
         let first = LeaseId::random();
         ended.add(now, first, End::Released);
-        assert!(matches!(ended.error(&first), LeaseError::Released));
+        assert!(matches!(ended.error(&first), EngineError::Released));
         for _ in 0..RELEASED.most {
             ended.add(now, LeaseId::random(), End::Released);
         }
-        assert!(matches!(ended.error(&first), LeaseError::Unknown));
+        assert!(matches!(ended.error(&first), EngineError::UnknownLease));
         assert!(matches!(
             ended.error(&lost),
-            LeaseError::Lost {
+            EngineError::Lost {
                 reason: LossReason::Expired
             }
         ));
@@ -134,7 +134,7 @@ mod tests {
         ended.add(start, first, End::Lost(LossReason::Idle));
         let later = start.saturating_add(LOST.age + Duration::from_nanos(1));
         ended.add(later, LeaseId::random(), End::Lost(LossReason::Idle));
-        assert!(matches!(ended.error(&first), LeaseError::Unknown));
+        assert!(matches!(ended.error(&first), EngineError::UnknownLease));
         for _ in 0..2 * LOST.most {
             ended.add(later, LeaseId::random(), End::Lost(LossReason::Idle));
         }

@@ -2,12 +2,9 @@
 
 use std::{sync::Arc, time::Duration};
 
-use pawl_lock::{
-    BackendError, Key, LossReason, PolicyName,
-    backend::{Category, Holder},
-};
+use pawl_lock::{BackendError, Key, LossReason, PolicyName, backend::Holder};
 
-/// Why an acquire, an inspection or a fence failed.
+/// Why a call of the engine failed.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum EngineError {
     /// No policy has this name. A policy whose file was removed is unknown at once, while its leases still live.
@@ -40,14 +37,12 @@ pub enum EngineError {
     PolicyDraining {
         /// Its name.
         policy: PolicyName,
-        /// When a retry makes sense.
-        retry_after: Duration,
     },
     /// A field of the request lies outside of the policy's bounds.
-    #[error("{} {problem}", field.as_str())]
+    #[error("{field} {problem}")]
     Invalid {
-        /// The field.
-        field: Field,
+        /// The field, as the API names it.
+        field: &'static str,
         /// The problem with it.
         problem: FieldProblem,
     },
@@ -77,7 +72,7 @@ pub enum EngineError {
         /// The limit.
         limit: Limit,
         /// Its value.
-        most: u64,
+        most: usize,
         /// When a retry makes sense.
         retry_after: Duration,
     },
@@ -103,14 +98,11 @@ pub enum EngineError {
     /// The sidecar is shutting down.
     #[error("the sidecar is shutting down")]
     Draining,
-}
-
-/// Why a call that names a lease failed.
-#[derive(Clone, Debug, thiserror::Error)]
-pub enum LeaseError {
     /// No lease has this id, or it ended too long ago to be remembered.
-    #[error("no lease has this id")]
-    Unknown,
+    #[error(
+        "no lease has this id, or it ended too long ago; ids are secrets of 32 lower-case hexadecimal digits"
+    )]
+    UnknownLease,
     /// The lease was lost. Final.
     #[error("the lease was lost: {}", reason.as_str())]
     Lost {
@@ -120,27 +112,9 @@ pub enum LeaseError {
     /// The lease was released before. Final.
     #[error("the lease was released before")]
     Released,
-    /// The new ttl lies outside of the policy's bounds. The lease is unchanged.
-    #[error("{} {problem}", field.as_str())]
-    Invalid {
-        /// Always [`Field::Ttl`].
-        field: Field,
-        /// The problem with it.
-        problem: FieldProblem,
-    },
-    /// A limit is reached: too many renewals of this lease are under way.
-    #[error("{}: at most {most}", limit.as_str())]
-    Limit {
-        /// The limit.
-        limit: Limit,
-        /// Its value.
-        most: u64,
-        /// When a retry makes sense.
-        retry_after: Duration,
-    },
-    /// A renewal failed at the backend. The lease lives on to its deadline.
-    #[error("{error}")]
-    Backend {
+    /// A renewal failed at the backend.
+    #[error("{error}; the lease lives on to its deadline")]
+    NotRenewed {
         /// The backend's error.
         error: Arc<BackendError>,
         /// When a retry makes sense.
@@ -152,34 +126,6 @@ pub enum LeaseError {
         /// The backend's error.
         error: Arc<BackendError>,
     },
-}
-
-/// A field of a request.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Field {
-    /// `ttl`.
-    Ttl,
-    /// `wait`.
-    Wait,
-    /// `maxHold`.
-    MaxHold,
-    /// `keys`.
-    Keys,
-    /// `fencingToken`.
-    FencingToken,
-}
-
-impl Field {
-    /// The field as the API names it.
-    pub const fn as_str(self) -> &'static str {
-        match self {
-            Self::Ttl => "ttl",
-            Self::Wait => "wait",
-            Self::MaxHold => "maxHold",
-            Self::Keys => "keys",
-            Self::FencingToken => "fencingToken",
-        }
-    }
 }
 
 /// The problem with a field.
@@ -249,49 +195,24 @@ impl Limit {
 pub(super) const RETRY: Duration = Duration::from_secs(1);
 
 impl EngineError {
-    pub(super) const fn at_limit(limit: Limit, max: usize) -> Self {
+    pub(super) const fn at_limit(limit: Limit, most: usize) -> Self {
         Self::Limit {
             limit,
-            most: max as u64,
+            most,
             retry_after: RETRY,
         }
     }
 
-    /// The value of the metric label `result`.
+    /// The value of the metric label `result`, for the error of an acquire.
     pub fn category(&self) -> &'static str {
         match self {
             Self::UnknownPolicy { .. } | Self::AmbiguousPolicy { .. } => "unknown_policy",
             Self::PolicyRefused { .. } => "refused",
-            Self::Invalid { .. } | Self::KeyNotAllowed { .. } => "invalid",
             Self::Held { .. } => "held",
             Self::Limit { .. } => "limit",
             Self::Backend { .. } | Self::LostWhileAcquiring { .. } => "backend",
             Self::PolicyDraining { .. } | Self::Draining => "draining",
-        }
-    }
-
-    /// The backend's category, where the backend is at fault.
-    pub fn backend(&self) -> Option<Category> {
-        match self {
-            Self::Backend { error, .. } => Some(error.category()),
-            _ => None,
-        }
-    }
-
-    /// When a retry makes sense, if it does and the time is known.
-    pub fn retry_after(&self) -> Option<Duration> {
-        match self {
-            Self::PolicyDraining { retry_after, .. }
-            | Self::Limit { retry_after, .. }
-            | Self::Backend { retry_after, .. }
-            | Self::LostWhileAcquiring { retry_after, .. } => Some(*retry_after),
-            Self::Held { retry_after, .. } => *retry_after,
-            Self::UnknownPolicy { .. }
-            | Self::AmbiguousPolicy { .. }
-            | Self::PolicyRefused { .. }
-            | Self::Invalid { .. }
-            | Self::KeyNotAllowed { .. }
-            | Self::Draining => None,
+            _ => "invalid",
         }
     }
 }

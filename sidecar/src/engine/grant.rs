@@ -2,12 +2,12 @@
 
 use std::{rc::Rc, time::Duration};
 
-use pawl_lock::{Instant, LossReason, lease::Grant, slot::WaiterId};
+use pawl_lock::{Instant, Key, LossReason, lease::Grant, slot::WaiterId};
 
 use super::{
-    EngineError, Granted, LeaseError, LeaseId, LeaseInfo, SlotId,
+    EngineError, LeaseId, LeaseInfo, SlotId,
     leases::{Lease, LeasedKey, LeasedKeys},
-    slots::{Belief, Holding},
+    slots::Holding,
     state::EngineState,
     waiters::Outcome,
 };
@@ -99,60 +99,40 @@ impl EngineState {
     /// Enters a lease, and makes its grant. An error if one of its keys is lost already, because a dead lease is never
     /// granted.
     fn add_lease(&mut self, now: Instant, lease: Lease, waited: Duration) -> Outcome {
-        let id = LeaseId::random();
-        for leased in lease.keys.as_slice() {
+        let (id, keys) = (LeaseId::random(), lease.keys.as_slice());
+        for leased in keys {
             self.slots
                 .hold(leased.slot, leased.lease, Holding::Lease(id));
         }
-        let Some(Belief { deadline, .. }) = self.slots.belief(now, &lease.keys) else {
-            for (slot, lease) in lease.keys.ids() {
-                self.slots.release(slot, lease);
+        let Some(granted) = lease.promise(now, id, &mut self.slots, &self.clock) else {
+            for leased in keys {
+                self.slots.release(leased.slot, leased.lease);
             }
-            return Err(EngineError::LostWhileAcquiring {
-                key: lease.keys.as_slice()[0].key.clone(),
-                reason: LossReason::Expired,
-                retry_after: RETRY,
-            });
+            return Err(lost(&keys[0].key, LossReason::Expired));
         };
-        self.slots.promise(&lease.keys, deadline);
-        let policy = lease.service.settings.borrow().name.clone();
-        let (grants, mode, ttl) = (lease.keys.grants(), lease.mode, lease.ttl);
+        lease.service.metrics.granted(waited);
         self.leases.insert(id, lease);
-        Ok(Granted {
-            lease_id: id,
-            policy,
-            grants,
-            mode,
-            ttl,
-            deadline,
-            valid_until: self.clock.wall_at(deadline.instant()),
-            waited,
-        })
+        Ok(granted)
     }
 
     /// A grant as it is when its caller takes it, which may be late. An error if its lease has ended by then.
-    pub(super) fn hand_over(&mut self, now: Instant, granted: Granted) -> Outcome {
+    pub(super) fn hand_over(&mut self, now: Instant, granted: LeaseInfo) -> Outcome {
         if !granted.deadline.is_over(now) && self.leases.contains(&granted.lease_id) {
             return Ok(granted);
         }
-        match self.touch(now, &granted.lease_id) {
-            Ok(LeaseInfo {
-                deadline,
-                valid_until,
-                ..
-            }) => Ok(Granted {
-                deadline,
-                valid_until,
-                ..granted
-            }),
-            Err(error) => Err(EngineError::LostWhileAcquiring {
-                key: granted.grants[0].key.clone(),
-                reason: match error {
-                    LeaseError::Lost { reason } => reason,
-                    _ => LossReason::Expired,
-                },
-                retry_after: RETRY,
-            }),
-        }
+        let key = &granted.grants[0].key;
+        self.touch(now, &granted.lease_id)
+            .map_err(|error| match error {
+                EngineError::Lost { reason } => lost(key, reason),
+                _ => lost(key, LossReason::Expired),
+            })
+    }
+}
+
+fn lost(key: &Key, reason: LossReason) -> EngineError {
+    EngineError::LostWhileAcquiring {
+        key: key.clone(),
+        reason,
+        retry_after: RETRY,
     }
 }

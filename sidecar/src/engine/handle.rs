@@ -8,7 +8,7 @@ use std::{
 
 use pawl_lock::slot::WaiterId;
 
-use super::{Engine, EngineError, Granted, LeaseId};
+use super::{Engine, EngineError, LeaseId, LeaseInfo};
 
 /// An acquire that was begun. Await it for the answer. Drop it to give up the place: a grant that raced is released at
 /// once. It is `Unpin` and has no task and no timer of its own.
@@ -43,7 +43,7 @@ impl WaiterHandle {
 }
 
 impl Future for WaiterHandle {
-    type Output = Result<Granted, EngineError>;
+    type Output = Result<LeaseInfo, EngineError>;
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
         let id = self

@@ -11,28 +11,6 @@ use tokio::sync::watch;
 
 use super::LeaseId;
 
-/// A lease as it is granted: over one key or several.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Granted {
-    /// The lease's secret handle.
-    pub lease_id: LeaseId,
-    /// The policy.
-    pub policy: PolicyName,
-    /// Each key with its token, in the order of the keys' bytes; at least one.
-    pub grants: Vec<KeyGrant>,
-    /// Its mode.
-    pub mode: Mode,
-    /// Its time to live.
-    pub ttl: Ttl,
-    /// The earliest deadline of its keys: when it ends if nothing renews it. `deadline.left(clock.now())` is
-    /// `expiresInMs`.
-    pub deadline: Deadline,
-    /// The deadline as a time of day, for people.
-    pub valid_until: Wall,
-    /// How long the caller waited for it.
-    pub waited: Duration,
-}
-
 /// A key of a lease and the token for the resource that it guards.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct KeyGrant {
@@ -42,9 +20,11 @@ pub struct KeyGrant {
     pub token: FencingToken,
 }
 
-/// A lease that is alive, computed against its deadline at the instant of the answer.
+/// A lease over one key or several that is alive, computed against its deadline at the instant of the answer.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct LeaseInfo {
+    /// Its secret handle.
+    pub lease_id: LeaseId,
     /// The policy.
     pub policy: PolicyName,
     /// Each key with its token, in the order of the keys' bytes; at least one.
@@ -59,10 +39,8 @@ pub struct LeaseInfo {
     pub ttl: Ttl,
     /// Whether the backend is silent or failing for any of its keys.
     pub is_uncertain: bool,
-    /// When it ends if nothing renews it.
+    /// When it ends if nothing renews it: the earliest deadline of its keys.
     pub deadline: Deadline,
-    /// The time from now to the deadline. Never zero.
-    pub expires_in: Duration,
     /// The deadline as a time of day.
     pub valid_until: Wall,
     /// The time of day of the grant.
@@ -93,38 +71,15 @@ pub enum LeaseEvent {
     Released,
 }
 
-impl LeaseEvent {
-    /// Whether this is the last event.
-    pub const fn is_last(self) -> bool {
-        matches!(self, Self::Lost { .. } | Self::Released)
-    }
-}
-
 /// A subscription to the changes of one lease. It is bounded: a slow reader gets only the latest change, and always the
 /// last one.
 #[derive(Debug)]
-pub struct LeaseEvents {
-    pub(super) changes: watch::Receiver<Option<LeaseEvent>>,
-    pub(super) is_over: bool,
-}
+pub struct LeaseEvents(pub(super) watch::Receiver<Option<LeaseEvent>>);
 
 impl LeaseEvents {
-    /// The next change; nothing after the last one ([`LeaseEvent::is_last`]). Cancel safe.
+    /// The next change; nothing after the last one, because the sender ends with the lease. Cancel safe.
     pub async fn next(&mut self) -> Option<LeaseEvent> {
-        if self.is_over {
-            return None;
-        }
-        loop {
-            let is_closed = self.changes.changed().await.is_err();
-            let change = *self.changes.borrow_and_update();
-            if is_closed {
-                self.is_over = true;
-                return None;
-            }
-            if let Some(change) = change {
-                self.is_over = change.is_last();
-                return Some(change);
-            }
-        }
+        self.0.changed().await.ok()?;
+        *self.0.borrow_and_update()
     }
 }

@@ -14,7 +14,7 @@ use pawl_lock::{
 use tokio::sync::{oneshot, watch};
 
 use super::{
-    IdMap, KeyGrant, LeaseError, LeaseEvent, LeaseId, Limit, SlotId,
+    EngineError, IdMap, KeyGrant, LeaseEvent, LeaseId, Limit, SlotId,
     ended::{End, Ended},
     service::Service,
 };
@@ -97,11 +97,6 @@ impl Lease {
         self.is_bound || self.attached > 0 || self.connections.iter().any(is_open)
     }
 
-    fn renewals(&self) -> usize {
-        let count = |renewals| Rc::strong_count(renewals) - 1;
-        self.renewals.as_ref().map_or(0, count)
-    }
-
     /// Publishes the last event. The sender is dropped with the lease, so none follows.
     fn publish_end(&self, end: End) {
         if let Some(changes) = &self.changes {
@@ -111,13 +106,6 @@ impl Lease {
             }));
         }
     }
-}
-
-/// A renewal of one key that a caller asked for.
-#[derive(Debug)]
-struct Renewal {
-    answer: oneshot::Sender<Renewed>,
-    _count: Rc<()>,
 }
 
 /// A slot's answer to a renewal.
@@ -133,21 +121,13 @@ struct Unconfirmed {
     answer: watch::Sender<Option<Confirmation>>,
 }
 
-/// A renewal that is to be given to a slot.
-#[derive(Debug)]
-pub(super) struct Begun {
-    pub(super) slot: SlotId,
-    pub(super) lease: LeaseRef,
-    pub(super) id: RenewId,
-    pub(super) answer: oneshot::Receiver<Renewed>,
-}
-
 /// Every lease of the engine, with the calls on leases that wait for an answer of their slots.
 #[derive(Debug, Default)]
 pub(super) struct Leases {
     alive: IdMap<LeaseId, Lease>,
     ended: Ended,
-    renewals: IdMap<RenewId, Renewal>,
+    /// The callers of renewals, each with its share of [`Lease::renewals`].
+    renewals: IdMap<RenewId, (oneshot::Sender<Renewed>, Rc<()>)>,
     last_renewal: u64,
     unconfirmed: IdMap<LeaseId, Unconfirmed>,
     /// The lease of each key in [`Unconfirmed::left`].
@@ -168,12 +148,12 @@ impl Leases {
     }
 
     /// A lease that has not ended; the error says how it ended.
-    pub(super) fn get(&self, id: &LeaseId) -> Result<&Lease, LeaseError> {
+    pub(super) fn get(&self, id: &LeaseId) -> Result<&Lease, EngineError> {
         self.alive.get(id).ok_or_else(|| self.ended.error(id))
     }
 
     /// See [`Leases::get`].
-    pub(super) fn get_mut(&mut self, id: &LeaseId) -> Result<&mut Lease, LeaseError> {
+    pub(super) fn get_mut(&mut self, id: &LeaseId) -> Result<&mut Lease, EngineError> {
         self.alive.get_mut(id).ok_or_else(|| self.ended.error(id))
     }
 
@@ -188,10 +168,8 @@ impl Leases {
         now: Instant,
         id: &LeaseId,
         end: End,
-    ) -> Result<Lease, LeaseError> {
-        let Some(lease) = self.alive.remove(id) else {
-            return Err(self.ended.error(id));
-        };
+    ) -> Result<Lease, EngineError> {
+        let lease = self.alive.remove(id).ok_or_else(|| self.ended.error(id))?;
         self.ended.add(now, *id, end);
         lease.publish_end(end);
         let lost = match end {
@@ -206,38 +184,33 @@ impl Leases {
         Ok(lease)
     }
 
-    /// Enters a renewal for every key of a lease. Each is counted until [`Leases::renewed`] has its answer.
-    pub(super) fn begin_renewals(&mut self, id: &LeaseId) -> Result<Vec<Begun>, LeaseError> {
-        let Some(lease) = self.alive.get_mut(id) else {
-            return Err(self.ended.error(id));
-        };
-        let keys = lease.keys.as_slice();
-        if lease.renewals() >= MAX_RENEWALS * keys.len() {
-            return Err(LeaseError::Limit {
+    /// Enters a renewal for every key of a lease, and passes each to `push`. Each is counted until [`Leases::renewed`] has its
+    /// answer.
+    pub(super) fn begin_renewals(
+        &mut self,
+        id: &LeaseId,
+        mut push: impl FnMut(&LeasedKey, RenewId),
+    ) -> Result<Vec<oneshot::Receiver<Renewed>>, EngineError> {
+        let lease = self.alive.get_mut(id).ok_or_else(|| self.ended.error(id))?;
+        let (keys, count) = (
+            lease.keys.as_slice(),
+            lease.renewals.get_or_insert_default(),
+        );
+        if Rc::strong_count(count) > MAX_RENEWALS * keys.len() {
+            return Err(EngineError::Limit {
                 limit: Limit::Renewals,
-                most: MAX_RENEWALS as u64,
+                most: MAX_RENEWALS,
                 retry_after: RENEWALS_RETRY,
             });
         }
-        let count = lease.renewals.get_or_insert_default();
-        let mut begun = Vec::with_capacity(keys.len());
-        for leased in keys {
+        let begin = |leased| {
             self.last_renewal += 1;
-            let id = RenewId(self.last_renewal);
-            let (sender, answer) = oneshot::channel();
-            let renewal = Renewal {
-                answer: sender,
-                _count: Rc::clone(count),
-            };
-            self.renewals.insert(id, renewal);
-            begun.push(Begun {
-                slot: leased.slot,
-                lease: leased.lease,
-                id,
-                answer,
-            });
-        }
-        Ok(begun)
+            let (id, (sender, answer)) = (RenewId(self.last_renewal), oneshot::channel());
+            self.renewals.insert(id, (sender, Rc::clone(count)));
+            push(leased, id);
+            answer
+        };
+        Ok(keys.iter().map(begin).collect())
     }
 
     /// A number for a renewal that has no caller.
@@ -248,15 +221,15 @@ impl Leases {
 
     /// Hands a slot's answer to the caller of the renewal, if it has one.
     pub(super) fn renewed(&mut self, id: RenewId, result: Renewed) {
-        if let Some(renewal) = self.renewals.remove(&id) {
+        if let Some((caller, _)) = self.renewals.remove(&id) {
             // Fails if the caller is gone. The renewal stands.
-            let _ = renewal.answer.send(result);
+            let _ = caller.send(result);
         }
     }
 
     /// Prepares for the backend's answers about a lease that is about to be released. If a caller has released it before in this
     /// way, returns the next answer, or `None` if the last one was that it is released.
-    pub(super) fn ask(&mut self, id: &LeaseId) -> Result<Option<Answers>, LeaseError> {
+    pub(super) fn ask(&mut self, id: &LeaseId) -> Result<Option<Answers>, EngineError> {
         if let Some(asked) = self.unconfirmed.get(id) {
             return Ok(Some(asked.answer.subscribe()));
         }

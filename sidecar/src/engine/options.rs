@@ -7,7 +7,7 @@ use pawl_lock::{
     lease::{Mode, Renew},
 };
 
-use super::{EngineError, Field, FieldProblem, settings::Settings};
+use super::{EngineError, FieldProblem, service::Service};
 
 /// The most keys that one acquire may name.
 pub const MAX_KEYS: usize = 64;
@@ -55,71 +55,37 @@ impl From<Vec<Key>> for Keys {
     }
 }
 
-/// The numbers of an [`Options`], within the policy's bounds.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) struct Checked {
-    pub(super) ttl: Ttl,
-    pub(super) wait: Duration,
-    pub(super) renew: Renew,
-    pub(super) max_hold: Duration,
+/// Checks a ttl of a caller against the policy's bounds and the backend's shortest ttl.
+pub(super) fn check_ttl(ttl: Duration, service: &Service) -> Result<Ttl, EngineError> {
+    let settings = service.settings.borrow();
+    let floor = service.backend.profile.min_ttl.max(Ttl::MIN);
+    let least = floor.min(settings.ttl).as_duration();
+    let ttl = within("ttl", ttl, least, settings.max_ttl.as_duration())?;
+    Ok(Ttl::nearest(ttl))
 }
 
-impl Options {
-    /// Sets the defaults of the policy, and checks the rest against its bounds. `floor` is the backend's shortest ttl.
-    pub(super) fn check(&self, settings: &Settings, floor: Ttl) -> Result<Checked, EngineError> {
-        let invalid = |field| move |problem| EngineError::Invalid { field, problem };
-        let ttl = match self.ttl {
-            Some(ttl) => check_ttl(ttl, settings, floor).map_err(invalid(Field::Ttl))?,
-            None => settings.ttl,
-        };
-        let wait = self.wait.unwrap_or(settings.wait);
-        if wait > settings.max_wait {
-            let most = settings.max_wait;
-            return Err(invalid(Field::Wait)(FieldProblem::TooLong { most }));
-        }
-        let max_hold = match self.max_hold {
-            None => settings.max_hold,
-            Some(most) if most > settings.max_hold => {
-                let most = settings.max_hold;
-                return Err(invalid(Field::MaxHold)(FieldProblem::TooLong { most }));
-            }
-            Some(most) if most < Ttl::MIN.as_duration() => {
-                let least = Ttl::MIN.as_duration();
-                return Err(invalid(Field::MaxHold)(FieldProblem::TooShort { least }));
-            }
-            Some(most) => most,
-        };
-        Ok(Checked {
-            ttl,
-            wait,
-            renew: self.renew.unwrap_or(settings.renew),
-            max_hold,
-        })
-    }
-}
-
-/// Checks a ttl of a caller against the policy's bounds and the backend's floor.
-pub(super) fn check_ttl(
-    ttl: Duration,
-    settings: &Settings,
-    floor: Ttl,
-) -> Result<Ttl, FieldProblem> {
-    let least = floor.max(Ttl::MIN).min(settings.ttl).as_duration();
-    let most = settings.max_ttl.as_duration();
-    if ttl > most {
-        return Err(FieldProblem::TooLong { most });
-    }
-    match Ttl::try_new(ttl) {
-        Ok(ttl) if ttl.as_duration() >= least => Ok(ttl),
-        _ => Err(FieldProblem::TooShort { least }),
-    }
+/// Checks that the time in a field lies within its bounds.
+pub(super) fn within(
+    field: &'static str,
+    time: Duration,
+    least: Duration,
+    most: Duration,
+) -> Result<Duration, EngineError> {
+    let problem = if time > most {
+        FieldProblem::TooLong { most }
+    } else if time < least {
+        FieldProblem::TooShort { least }
+    } else {
+        return Ok(time);
+    };
+    Err(EngineError::Invalid { field, problem })
 }
 
 impl Keys {
     /// The keys in the order in which they are taken, in reverse: the first one apart, the next one last.
     pub(super) fn in_reverse(self) -> Result<(Key, Vec<Key>), EngineError> {
         let invalid = |problem| EngineError::Invalid {
-            field: Field::Keys,
+            field: "keys",
             problem,
         };
         let mut keys = match self {

@@ -12,9 +12,12 @@ use futures::{
     StreamExt,
     future::{Either, select},
 };
-use pawl_lock::{Instant, slot::Event};
+use pawl_lock::{
+    Instant,
+    slot::{Event, Slot},
+};
 
-use super::{Engine, LeaseError, LeaseId, SlotId, state::EngineState};
+use super::{Engine, EngineError, LeaseId, SlotId, state::EngineState};
 
 /// A caller's connection: open for as long as this value lives.
 #[derive(Debug, Default)]
@@ -80,12 +83,12 @@ impl Engine {
     /// Releases a lease as soon as `gone` is ready, unless the lease ends before. Until then its owner counts as alive.
     ///
     /// # Errors
-    /// [`LeaseError::Unknown`], [`LeaseError::Lost`], [`LeaseError::Released`].
+    /// [`EngineError::UnknownLease`], [`EngineError::Lost`], [`EngineError::Released`].
     pub fn release_when(
         &self,
         id: &LeaseId,
         gone: impl Future<Output = ()> + 'static,
-    ) -> Result<(), LeaseError> {
+    ) -> Result<(), EngineError> {
         let mut changes = self.subscribe(id)?;
         let id = *id;
         let bound = async move {
@@ -98,7 +101,7 @@ impl Engine {
         let state = &mut *self.state();
         let lease = state.leases.get_mut(&id)?;
         lease.is_bound = true;
-        state.slots.bind(&lease.keys);
+        state.slots.change(&lease.keys, Slot::bind);
         state.bound.push(Box::pin(bound));
         state.bell.engine.wake();
         Ok(())

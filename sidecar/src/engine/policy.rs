@@ -1,17 +1,14 @@
 //! A policy as the engine serves it.
 
-use std::{cell::RefCell, rc::Rc, time::Duration};
+use std::{cell::RefCell, rc::Rc};
 
 use pawl_lock::{Instant, PolicyName, backend::Class};
 
 use super::{
-    EngineError,
+    EngineError, OpenError,
     service::{Opened, Service},
     settings::Settings,
 };
-
-/// When callers may ask again while a policy changes its backend.
-const SWITCH_RETRY: Duration = Duration::from_secs(1);
 
 /// A policy that the engine serves. Its terms change in place when its file does.
 #[derive(Debug)]
@@ -32,10 +29,7 @@ pub(super) struct PolicyState {
 pub(super) enum Phase {
     Serving(Rc<Service>),
     /// Its backend could never be opened.
-    Refused {
-        reason: &'static str,
-        message: String,
-    },
+    Refused(OpenError),
     /// The next backend is opened after the leases on the old one have ended.
     Switching {
         old: Rc<Service>,
@@ -52,7 +46,7 @@ impl Phase {
         match self {
             Self::Serving(service) | Self::Removed(service) => Some(service),
             Self::Switching { old, .. } => Some(old),
-            Self::Refused { .. } => None,
+            Self::Refused(_) => None,
         }
     }
 }
@@ -94,11 +88,6 @@ impl Policy {
         Some(service.backend.profile.class)
     }
 
-    /// The longest time that an acquire may queue (`acquire.maxWait`).
-    pub fn max_wait(&self) -> Duration {
-        self.state.borrow().settings.max_wait
-    }
-
     pub(super) fn state(&self) -> &RefCell<PolicyState> {
         &self.state
     }
@@ -115,7 +104,7 @@ impl Policy {
     pub(super) fn switches_at(&self) -> Option<Instant> {
         match &self.state.borrow().phase {
             Phase::Switching { until, .. } => Some(*until),
-            Phase::Serving(_) | Phase::Refused { .. } | Phase::Removed(_) => None,
+            Phase::Serving(_) | Phase::Refused(_) | Phase::Removed(_) => None,
         }
     }
 
@@ -128,7 +117,7 @@ impl Policy {
     pub(super) fn serving(&self) -> Result<Rc<Service>, EngineError> {
         match &self.state.borrow().phase {
             Phase::Serving(service) => Ok(Rc::clone(service)),
-            Phase::Refused { reason, message } => Err(EngineError::PolicyRefused {
+            Phase::Refused(OpenError { reason, message }) => Err(EngineError::PolicyRefused {
                 policy: self.name.clone(),
                 reason,
                 message: message.clone(),
@@ -144,7 +133,6 @@ impl Policy {
     pub(super) fn draining(&self) -> EngineError {
         EngineError::PolicyDraining {
             policy: self.name.clone(),
-            retry_after: SWITCH_RETRY,
         }
     }
 }

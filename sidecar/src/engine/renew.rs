@@ -2,83 +2,58 @@
 
 use std::time::Duration;
 
-use pawl_lock::{
-    Instant, Ttl,
-    slot::{Event, RenewRefusal},
-};
-use tokio::sync::oneshot;
+use pawl_lock::slot::{Event, RenewRefusal};
 
-use super::{
-    Field, LeaseError, LeaseId, LeaseInfo,
-    leases::{Begun, Lease, Renewed},
-    options::check_ttl,
-    state::EngineState,
-};
+use super::{Engine, EngineError, LeaseId, LeaseInfo, options::check_ttl};
 
-/// A renewal that is under way, with one answer for each key.
-pub(super) struct Renewing {
-    pub(super) answers: Vec<oneshot::Receiver<Renewed>>,
-    pub(super) ttl: Option<Ttl>,
-}
-
-impl EngineState {
-    /// Starts a renewal of every key of a lease.
-    pub(super) fn renew(
-        &mut self,
-        now: Instant,
+impl Engine {
+    /// Extends a lease, to a new ttl if one is given. Dropping the future does not cancel the renewal.
+    ///
+    /// # Errors
+    /// Those of [`Engine::lease`], and [`EngineError::Invalid`], [`EngineError::Limit`], [`EngineError::NotRenewed`]. After a
+    /// backend error the lease remains valid until its deadline. If only some keys of a lease were extended, the
+    /// lease's deadline is the earliest of its keys.
+    pub async fn renew(
+        &self,
         id: &LeaseId,
         ttl: Option<Duration>,
-    ) -> Result<Renewing, LeaseError> {
-        let lease = self.leases.get(id)?;
-        let ttl = ttl.map(|ttl| check(lease, ttl)).transpose()?;
-        let begun = self.leases.begin_renewals(id)?;
-        let mut answers = Vec::with_capacity(begun.len());
-        for Begun {
-            slot,
-            lease,
-            id,
-            answer,
-        } in begun
-        {
-            answers.push(answer);
-            self.slots.push(slot, Event::Renew { lease, id, ttl });
+    ) -> Result<LeaseInfo, EngineError> {
+        let (answers, ttl) = {
+            let state = &mut *self.state();
+            let service = &state.leases.get(id)?.service;
+            let ttl = ttl.map(|ttl| check_ttl(ttl, service)).transpose()?;
+            let answers = state.leases.begin_renewals(id, |leased, id| {
+                let lease = leased.lease;
+                state
+                    .slots
+                    .push(leased.slot, Event::Renew { lease, id, ttl });
+            })?;
+            state.settle(self.clock().now());
+            (answers, ttl)
+        };
+        let mut refusal = None;
+        for answer in answers {
+            // A slot is dropped without an answer only after its lease was lost.
+            if let Err(why) = answer.await.unwrap_or(Err(RenewRefusal::Unknown)) {
+                refusal = Some(why);
+            }
         }
-        self.settle(now);
-        Ok(Renewing { answers, ttl })
-    }
-
-    /// The result of a renewal, from the answers of its keys.
-    pub(super) fn renewed(
-        &mut self,
-        now: Instant,
-        id: &LeaseId,
-        ttl: Option<Ttl>,
-        refusal: Option<RenewRefusal>,
-    ) -> Result<LeaseInfo, LeaseError> {
+        let (now, mut state) = (self.clock().now(), self.state());
         // Touched again, because the answers may have taken long to reach the caller's task.
-        self.for_keys(id, Event::Touch)?;
-        self.settle(now);
-        let lease = self.leases.get_mut(id)?;
+        state.for_keys(id, Event::Touch)?;
+        state.settle(now);
+        let lease = state.leases.get_mut(id)?;
         match refusal {
-            Some(RenewRefusal::Backend(error)) => Err(LeaseError::Backend {
+            Some(RenewRefusal::Backend(error)) => Err(EngineError::NotRenewed {
                 retry_after: lease.service.retry_after(&error),
                 error,
             }),
-            Some(RenewRefusal::Lost(reason)) => Err(LeaseError::Lost { reason }),
-            Some(RenewRefusal::Unknown) => Err(LeaseError::Unknown),
+            Some(RenewRefusal::Lost(reason)) => Err(EngineError::Lost { reason }),
+            Some(RenewRefusal::Unknown) => Err(EngineError::UnknownLease),
             None => {
                 lease.ttl = ttl.unwrap_or(lease.ttl);
-                self.info(now, id)
+                state.info(now, id)
             }
         }
     }
-}
-
-fn check(lease: &Lease, ttl: Duration) -> Result<Ttl, LeaseError> {
-    let floor = lease.service.backend.profile.min_ttl;
-    let settings = lease.service.settings.borrow();
-    check_ttl(ttl, &settings, floor).map_err(|problem| LeaseError::Invalid {
-        field: Field::Ttl,
-        problem,
-    })
 }

@@ -10,7 +10,7 @@ use prometheus::IntGauge;
 use serde::Serialize;
 use serde_json::Value;
 
-use super::{EngineError, Policy, health::Health, policy::Phase};
+use super::{EngineError, OpenError, Policy, health::Health, policy::Phase};
 
 /// The newest report, for the admin server on any thread. Cheap to clone.
 #[derive(Clone, Debug)]
@@ -152,11 +152,13 @@ impl Reporter {
         *last = why;
     }
 
-    /// The policies whose files are refused.
-    pub(super) fn refused(&self) -> impl Iterator<Item = &PolicyName> {
-        self.faults
+    /// The policy that all refused files are for, if that is one.
+    pub(super) fn only_refused(&self) -> Option<&PolicyName> {
+        let mut names = self
+            .faults
             .iter()
-            .filter_map(|fault| fault.intended.as_ref())
+            .filter_map(|fault| fault.intended.as_ref());
+        names.next().filter(|only| names.all(|name| name == *only))
     }
 
     /// The error of a policy that is not served because its file is refused, or because no file can be read.
@@ -261,7 +263,7 @@ impl Row {
 const fn word(phase: &Phase) -> &'static str {
     match phase {
         Phase::Serving(_) => "Serving",
-        Phase::Refused { .. } => "Refused",
+        Phase::Refused(_) => "Refused",
         Phase::Switching { .. } => "Switching",
         Phase::Removed(_) => "Removed",
     }
@@ -269,7 +271,7 @@ const fn word(phase: &Phase) -> &'static str {
 
 fn accepted(phase: &Phase, fault: Option<&FileFault>) -> Condition {
     let (status, reason, message) = match (phase, fault) {
-        (Phase::Refused { reason, message }, _) => ("False", *reason, message.clone()),
+        (Phase::Refused(OpenError { reason, message }), _) => ("False", *reason, message.clone()),
         (_, Some(fault)) => (
             "False",
             fault.reason,
@@ -297,7 +299,7 @@ fn accepted(phase: &Phase, fault: Option<&FileFault>) -> Condition {
 
 fn backend_ready(phase: &Phase, health: &Health) -> Condition {
     let (status, reason, message) = match phase {
-        Phase::Refused { reason, message } => ("False", *reason, message.clone()),
+        Phase::Refused(OpenError { reason, message }) => ("False", *reason, message.clone()),
         Phase::Serving(_) | Phase::Switching { .. } | Phase::Removed(_) => (
             match health.is_ready() {
                 Some(true) => "True",

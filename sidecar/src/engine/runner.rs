@@ -52,7 +52,7 @@ impl Engine {
             let mut drain = pin!(drain.draining());
             poll_fn(|cx| {
                 self.inner.bell.engine.register(cx.waker());
-                if !self.is_draining() && drain.as_mut().poll(cx).is_ready() {
+                if !self.state().is_draining() && drain.as_mut().poll(cx).is_ready() {
                     self.drain(ending);
                 }
                 self.turn(cx, &mut keepers, &mut sleep)
@@ -169,43 +169,31 @@ impl EngineState {
     }
 
     fn pass_on(&mut self, service: &Service, event: BackendEvent) {
-        let slots = service.slots.borrow();
-        match event {
-            BackendEvent::Wanted { key, wanted } => {
-                if let Some(slot) = slots.get(&key) {
-                    self.slots.push(*slot, Event::Wanted(wanted));
-                }
-            }
-            BackendEvent::Turn { key } => {
-                if let Some(slot) = slots.get(&key) {
-                    self.slots.push(*slot, Event::Turn);
-                }
-            }
+        let (key, event) = match event {
+            BackendEvent::Wanted { key, wanted } => (key, Event::Wanted(wanted)),
+            BackendEvent::Turn { key } => (key, Event::Turn),
             BackendEvent::Granted {
                 key,
                 hold,
                 request,
                 granted,
-            } => {
-                if let Some(slot) = slots.get(&key) {
-                    let event = Event::Granted {
-                        hold,
-                        request,
-                        granted,
-                    };
-                    self.slots.push(*slot, event);
-                }
-            }
-            BackendEvent::Resync => {
-                for slot in slots.values() {
-                    self.slots.push(*slot, Event::Reconnected);
-                }
-            }
+            } => (
+                key,
+                Event::Granted {
+                    hold,
+                    request,
+                    granted,
+                },
+            ),
+            BackendEvent::Resync => return self.slots.push_all(service, || Event::Reconnected),
             BackendEvent::SessionLost { session } => {
-                for slot in slots.values() {
-                    self.slots.push(*slot, Event::SessionLost { session });
-                }
+                return self
+                    .slots
+                    .push_all(service, || Event::SessionLost { session });
             }
+        };
+        if let Some(slot) = service.slots.borrow().get(&key) {
+            self.slots.push(*slot, event);
         }
     }
 

@@ -17,7 +17,7 @@ use pawl_lock::{
 use tokio::sync::Notify;
 
 use super::{
-    SlotId,
+    EngineError, SlotId,
     health::Health,
     mailbox::Mailbox,
     settings::{BackendConfig, Settings},
@@ -110,6 +110,12 @@ impl Service {
             retain: Duration::ZERO,
             ..Terms::clone(&settings.terms)
         })
+    }
+
+    /// A caller's error for a call that failed.
+    pub(super) fn failure(&self, error: Arc<BackendError>) -> EngineError {
+        let retry_after = self.retry_after(&error);
+        EngineError::Backend { error, retry_after }
     }
 
     /// When a caller may retry after this error: after the policy's longest backoff, or later where only a change of

@@ -44,7 +44,8 @@ impl EngineState {
         let keys = LeasedKeys::Several(several.taken.into());
         if !is_attached {
             // Before the grant is made, because it must not promise more than the idle limit allows from here on.
-            self.slots.detach(now, &keys);
+            self.slots
+                .change(&keys, |slot, lease| slot.attach(now, lease, false));
         }
         self.complete(now, id, keys);
     }

@@ -1,16 +1,14 @@
 //! Inspection of keys and policies, and fences.
 
-use std::rc::Rc;
-
 use pawl_lock::{
     BackendError, BackendToken, FencingToken, Instant, Key,
-    backend::{BackendFuture, FenceVerdict, Holder},
+    backend::{BackendFuture, FenceVerdict},
     token::LEASES_PER_HOLD,
 };
 
 use super::{
-    Engine, EngineError, Field, FieldProblem, HolderInfo, KeyInfo, KeyRow, LeaseRow, MAX_LISTED,
-    Policy, PolicyView, SlotId,
+    Engine, EngineError, FieldProblem, HolderInfo, KeyInfo, KeyRow, LeaseRow, MAX_LISTED, Policy,
+    PolicyView, SlotId,
     service::Service,
     slots::{Entry, Holding},
     state::EngineState,
@@ -21,14 +19,15 @@ use crate::metrics::Operation;
 const MAX_AHEAD_MS: i64 = 24 * 3_600 * 1_000;
 
 impl Engine {
-    pub(super) async fn inspect_key(
-        &self,
-        policy: &Rc<Policy>,
-        key: &Key,
-    ) -> Result<KeyInfo, EngineError> {
+    /// The holders of a key. The engine knows them if a lease of this sidecar holds the key; otherwise it asks the
+    /// backend.
+    ///
+    /// # Errors
+    /// [`EngineError::KeyNotAllowed`], [`EngineError::Backend`], [`EngineError::PolicyRefused`],
+    /// [`EngineError::PolicyDraining`].
+    pub async fn inspect(&self, policy: &Policy, key: &Key) -> Result<KeyInfo, EngineError> {
         let service = policy.serving()?;
-        let settings = service.settings();
-        settings.admit(key)?;
+        service.settings().admit(key)?;
         let now = self.clock().now();
         if let Some(info) = self.state().local(now, &service, key) {
             return Ok(info);
@@ -43,25 +42,70 @@ impl Engine {
         // Its sidecar may keep such a hold without a lease.
         let is_confirmed = !seen.holders.iter().any(|holder| holder.may_be_idle);
         Ok(KeyInfo {
-            holders: seen.holders.into_iter().map(holder_info).collect(),
+            holders: seen.holders.into_iter().map(HolderInfo::from).collect(),
             waiters: seen.waiters,
             is_local: false,
             is_confirmed,
         })
     }
 
-    pub(super) async fn compare_token(
+    /// The leases, holds and waiters of this sidecar under a policy.
+    pub fn overview(&self, policy: &Policy) -> PolicyView {
+        let (now, state) = (self.clock().now(), self.state());
+        let mut view = PolicyView {
+            name: policy.name().clone(),
+            backend: policy.backend(),
+            leases: Vec::new(),
+            lease_count: 0,
+            keys: Vec::new(),
+            key_count: 0,
+            waiter_count: 0,
+        };
+        let Some(service) = policy.service() else {
+            return view;
+        };
+        let mut slots = Vec::from_iter(service.slots.borrow().clone());
+        slots.sort_unstable();
+        view.waiter_count = service.waiters.get() as u64;
+        for (key, slot) in slots {
+            let Some(entry) = state.slots.get(slot) else {
+                continue;
+            };
+            view.key_count += 1;
+            view.lease_count += u64::from(entry.tally.leases());
+            let room = MAX_LISTED - view.leases.len();
+            if room > 0 {
+                view.leases.extend(state.rows(now, slot, entry).take(room));
+            }
+            if view.keys.len() < MAX_LISTED {
+                view.keys.push(KeyRow {
+                    key,
+                    is_held: entry.slot.view(now).is_held,
+                    leases: entry.tally.leases(),
+                    waiters: entry.tally.waiters(),
+                });
+            }
+        }
+        view
+    }
+
+    /// Compares a fencing token with the highest one ever presented for the key, and remembers the higher. Dropping the
+    /// future does not cancel it: the outcome is then unknown.
+    ///
+    /// # Errors
+    /// [`EngineError::KeyNotAllowed`], [`EngineError::Invalid`] for a token that was never granted,
+    /// [`EngineError::Backend`], [`EngineError::PolicyRefused`], [`EngineError::PolicyDraining`].
+    pub async fn fence(
         &self,
         policy: &Policy,
         key: &Key,
         token: FencingToken,
     ) -> Result<FenceVerdict, EngineError> {
         let service = policy.serving()?;
-        let settings = service.settings();
-        settings.admit(key)?;
+        service.settings().admit(key)?;
         if token > service.newest.get().max(self.newest_elsewhere()) {
             return Err(EngineError::Invalid {
-                field: Field::FencingToken,
+                field: "fencingToken",
                 problem: FieldProblem::NeverGranted,
             });
         }
@@ -100,21 +144,7 @@ impl Engine {
         let took = self.clock().now().saturating_since(start);
         let error = result.as_ref().err().map(BackendError::category);
         service.metrics.called(operation, took, error);
-        result.map_err(|error| EngineError::Backend {
-            retry_after: service.retry_after(&error),
-            error: error.into(),
-        })
-    }
-}
-
-/// The holder that the backend shows, which is another sidecar.
-fn holder_info(holder: Holder) -> HolderInfo {
-    HolderInfo {
-        owner: holder.owner,
-        mode: holder.mode,
-        token: holder.token.and_then(|token| token.lease(0)),
-        held_for: holder.held_for,
-        expires_in: holder.expires_in,
+        result.map_err(|error| service.failure(error.into()))
     }
 }
 
@@ -179,48 +209,5 @@ impl EngineState {
                 expires_in: view.deadline.left(now),
             })
         })
-    }
-
-    pub(super) fn overview(&self, now: Instant, policy: &Policy) -> PolicyView {
-        let mut view = PolicyView {
-            name: policy.name().clone(),
-            backend: policy.backend(),
-            leases: Vec::new(),
-            lease_count: 0,
-            keys: Vec::new(),
-            key_count: 0,
-            waiter_count: 0,
-        };
-        let Some(service) = policy.service() else {
-            return view;
-        };
-        let mut slots: Vec<(Key, SlotId)> = service
-            .slots
-            .borrow()
-            .iter()
-            .map(|(key, slot)| (key.clone(), *slot))
-            .collect();
-        slots.sort_unstable();
-        view.waiter_count = service.waiters.get() as u64;
-        for (key, slot) in slots {
-            let Some(entry) = self.slots.get(slot) else {
-                continue;
-            };
-            view.key_count += 1;
-            view.lease_count += u64::from(entry.tally.leases());
-            let room = MAX_LISTED - view.leases.len();
-            if room > 0 {
-                view.leases.extend(self.rows(now, slot, entry).take(room));
-            }
-            if view.keys.len() < MAX_LISTED {
-                view.keys.push(KeyRow {
-                    key,
-                    is_held: entry.slot.view(now).is_held,
-                    leases: entry.tally.leases(),
-                    waiters: entry.tally.waiters(),
-                });
-            }
-        }
-        view
     }
 }

@@ -152,6 +152,13 @@ impl Slots {
         self.events.push_back((slot, event));
     }
 
+    /// Queues an event for each slot of a service.
+    pub(super) fn push_all(&mut self, service: &Service, event: impl Fn() -> Event) {
+        for slot in service.slots.borrow().values() {
+            self.push(*slot, event());
+        }
+    }
+
     /// Queues the release of a lease without an owner, before all other events.
     pub(super) fn release_first(&mut self, slot: SlotId, lease: LeaseRef) {
         let confirm = false;
@@ -241,27 +248,14 @@ impl Slots {
 
     /// Records at each key of a lease the deadline that its owner receives (law 13).
     pub(super) fn promise(&mut self, keys: &LeasedKeys, until: Deadline) {
-        for leased in keys.as_slice() {
-            if let Some(entry) = self.entries.get_mut(leased.slot) {
-                entry.slot.record_promise(leased.lease, until);
-            }
-        }
+        self.change(keys, |slot, lease| slot.record_promise(lease, until));
     }
 
-    /// Notes at each key of a lease that the process of its owner is watched.
-    pub(super) fn bind(&mut self, keys: &LeasedKeys) {
+    /// Changes a lease at each of its slots, without an event.
+    pub(super) fn change(&mut self, keys: &LeasedKeys, change: impl Fn(&mut Slot, LeaseRef)) {
         for leased in keys.as_slice() {
             if let Some(entry) = self.entries.get_mut(leased.slot) {
-                entry.slot.bind(leased.lease);
-            }
-        }
-    }
-
-    /// Ends the attachment of keys that were taken while others were waited for.
-    pub(super) fn detach(&mut self, now: Instant, keys: &LeasedKeys) {
-        for leased in keys.as_slice() {
-            if let Some(entry) = self.entries.get_mut(leased.slot) {
-                entry.slot.attach(now, leased.lease, false);
+                change(&mut entry.slot, leased.lease);
             }
         }
     }

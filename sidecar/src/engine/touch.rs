@@ -1,15 +1,80 @@
 //! Calls that show a lease to its owner. Each is a sign of the owner's life.
 
+use pawl_kit::clock::Clock;
 use pawl_lock::{Instant, LeaseRef, LossReason, slot::Event};
-use tokio::sync::watch;
 
 use super::{
-    LeaseError, LeaseEvent, LeaseEvents, LeaseId, LeaseInfo, slots::Belief, state::EngineState,
+    AttachGuard, Engine, EngineError, LeaseEvent, LeaseEvents, LeaseId, LeaseInfo, leases::Lease,
+    slots::Slots, state::EngineState,
 };
+
+impl Engine {
+    /// A lease as it is now. Counts as a sign of its owner's life.
+    ///
+    /// # Errors
+    /// [`EngineError::UnknownLease`], [`EngineError::Lost`], [`EngineError::Released`].
+    pub fn lease(&self, id: &LeaseId) -> Result<LeaseInfo, EngineError> {
+        let now = self.clock().now();
+        self.state().touch(now, id)
+    }
+
+    /// Subscribes to the changes of a lease. For the state before the first change, call [`Engine::lease`] in the same
+    /// step.
+    ///
+    /// # Errors
+    /// [`EngineError::UnknownLease`], [`EngineError::Lost`], [`EngineError::Released`].
+    pub fn subscribe(&self, id: &LeaseId) -> Result<LeaseEvents, EngineError> {
+        let now = self.clock().now();
+        let mut state = self.state();
+        state.for_keys(id, Event::Touch)?;
+        state.settle(now);
+        let changes = state.leases.get_mut(id)?.changes.get_or_insert_default();
+        Ok(LeaseEvents(changes.subscribe()))
+    }
+
+    /// Notes that a stream which stands for the lease's owner is open. The idle limit does not apply until the guard is
+    /// dropped. Several streams may be open.
+    ///
+    /// # Errors
+    /// [`EngineError::UnknownLease`], [`EngineError::Lost`], [`EngineError::Released`].
+    pub fn attach(&self, id: &LeaseId) -> Result<AttachGuard, EngineError> {
+        let now = self.clock().now();
+        self.state().attach(now, id, true)?;
+        Ok(AttachGuard::new(self.clone(), *id))
+    }
+}
+
+impl Lease {
+    /// The answer that its owner gets, which is a promise (law 13). Nothing if one of its keys is lost.
+    pub(super) fn promise(
+        &self,
+        now: Instant,
+        lease_id: LeaseId,
+        slots: &mut Slots,
+        clock: &Clock,
+    ) -> Option<LeaseInfo> {
+        let belief = slots.belief(now, &self.keys)?;
+        slots.promise(&self.keys, belief.deadline);
+        Some(LeaseInfo {
+            lease_id,
+            policy: self.service.settings.borrow().name.clone(),
+            grants: self.keys.grants(),
+            owner: self.owner.clone(),
+            mode: self.mode,
+            renew: self.renew,
+            ttl: self.ttl,
+            is_uncertain: belief.is_uncertain,
+            deadline: belief.deadline,
+            valid_until: clock.wall_at(belief.deadline.instant()),
+            granted_at: self.granted_at,
+            held_for: now.saturating_since(self.granted),
+        })
+    }
+}
 
 impl EngineState {
     /// A lease as it is at `now`.
-    pub(super) fn touch(&mut self, now: Instant, id: &LeaseId) -> Result<LeaseInfo, LeaseError> {
+    pub(super) fn touch(&mut self, now: Instant, id: &LeaseId) -> Result<LeaseInfo, EngineError> {
         self.for_keys(id, Event::Touch)?;
         self.settle(now);
         self.info(now, id)
@@ -20,7 +85,7 @@ impl EngineState {
         &mut self,
         id: &LeaseId,
         event: impl Fn(LeaseRef) -> Event,
-    ) -> Result<(), LeaseError> {
+    ) -> Result<(), EngineError> {
         let lease = self.leases.get(id)?;
         for leased in lease.keys.as_slice() {
             self.slots.push(leased.slot, event(leased.lease));
@@ -28,47 +93,14 @@ impl EngineState {
         Ok(())
     }
 
-    /// The answer that an owner gets, and a promise to it (law 13).
-    pub(super) fn info(&mut self, now: Instant, id: &LeaseId) -> Result<LeaseInfo, LeaseError> {
-        let lease = self.leases.get(id)?;
-        // A lease that is over at `now` was removed by the events that were settled at this `now`.
-        let Some(belief) = self.slots.belief(now, &lease.keys) else {
-            return Err(LeaseError::Lost {
-                reason: LossReason::Expired,
-            });
-        };
-        self.slots.promise(&lease.keys, belief.deadline);
-        Ok(LeaseInfo {
-            policy: lease.service.settings.borrow().name.clone(),
-            grants: lease.keys.grants(),
-            owner: lease.owner.clone(),
-            mode: lease.mode,
-            renew: lease.renew,
-            ttl: lease.ttl,
-            is_uncertain: belief.is_uncertain,
-            deadline: belief.deadline,
-            expires_in: belief.deadline.left(now),
-            valid_until: self.clock.wall_at(belief.deadline.instant()),
-            granted_at: lease.granted_at,
-            held_for: now.saturating_since(lease.granted),
-        })
-    }
-
-    pub(super) fn subscribe(
-        &mut self,
-        now: Instant,
-        id: &LeaseId,
-    ) -> Result<LeaseEvents, LeaseError> {
-        self.for_keys(id, Event::Touch)?;
-        self.settle(now);
-        let lease = self.leases.get_mut(id)?;
-        let changes = lease
-            .changes
-            .get_or_insert_with(|| watch::Sender::new(None));
-        Ok(LeaseEvents {
-            changes: changes.subscribe(),
-            is_over: false,
-        })
+    /// A lease whose events were settled at `now`.
+    pub(super) fn info(&mut self, now: Instant, id: &LeaseId) -> Result<LeaseInfo, EngineError> {
+        let reason = LossReason::Expired;
+        let info = self
+            .leases
+            .get(id)?
+            .promise(now, *id, &mut self.slots, &self.clock);
+        info.ok_or(EngineError::Lost { reason })
     }
 
     /// Publishes a lease's state to its subscriptions.
@@ -82,14 +114,11 @@ impl EngineState {
         let Some(belief) = self.slots.belief(now, &lease.keys) else {
             return;
         };
-        let Belief {
-            deadline,
-            is_uncertain,
-        } = belief;
+        let deadline = belief.deadline;
         if lease.attached > 0 {
             self.slots.promise(&lease.keys, deadline);
         }
-        changes.send_replace(Some(if is_uncertain {
+        changes.send_replace(Some(if belief.is_uncertain {
             LeaseEvent::Uncertain { deadline }
         } else {
             LeaseEvent::Renewed { deadline }
@@ -102,7 +131,7 @@ impl EngineState {
         now: Instant,
         id: &LeaseId,
         is_opened: bool,
-    ) -> Result<(), LeaseError> {
+    ) -> Result<(), EngineError> {
         let lease = self.leases.get_mut(id)?;
         let before = lease.attached;
         lease.attached = if is_opened {

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use pawl_lock::{FencingToken, Key, Owner, PolicyName, lease::Mode};
+use pawl_lock::{FencingToken, Key, Owner, PolicyName, backend::Holder, lease::Mode};
 
 /// The holders and waiters of a key.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -31,6 +31,18 @@ pub struct HolderInfo {
     pub held_for: Option<Duration>,
     /// When it ends if it is not renewed.
     pub expires_in: Option<Duration>,
+}
+
+impl From<Holder> for HolderInfo {
+    fn from(holder: Holder) -> Self {
+        Self {
+            owner: holder.owner,
+            mode: holder.mode,
+            token: holder.token.and_then(|token| token.lease(0)),
+            held_for: holder.held_for,
+            expires_in: holder.expires_in,
+        }
+    }
 }
 
 /// The work of this sidecar under a policy. Each list has at most [`super::MAX_LISTED`] entries, sorted by key.

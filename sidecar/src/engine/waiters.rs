@@ -9,11 +9,11 @@ use pawl_lock::{
 };
 
 use super::{
-    EngineError, Granted, IdMap, SlotId, leases::LeasedKey, service::Service, tally::WaiterCount,
+    EngineError, IdMap, LeaseInfo, SlotId, leases::LeasedKey, service::Service, tally::WaiterCount,
 };
 
 /// The answer that a caller gets.
-pub(super) type Outcome = Result<Granted, EngineError>;
+pub(super) type Outcome = Result<LeaseInfo, EngineError>;
 
 /// A caller, from its acquire until it has taken the answer.
 #[derive(Debug)]
@@ -47,7 +47,7 @@ pub(super) struct Several {
 
 #[derive(Debug)]
 pub(super) enum Progress {
-    Waiting(Option<Waker>),
+    Waiting(Waker),
     Done(Box<Outcome>),
 }
 
@@ -137,17 +137,16 @@ impl Waiters {
         Some((waiter.at, waiter.queued_as, queued))
     }
 
-    /// Sets the answer, counts it, and wakes the caller.
+    /// Sets the answer, counts a refusal, and wakes the caller.
     pub(super) fn finish(&mut self, id: WaiterId, outcome: Outcome) {
         let Some(waiter) = self.all.get_mut(&id) else {
             return;
         };
-        match &outcome {
-            Ok(granted) => waiter.service.metrics.granted(granted.waited),
-            Err(error) => waiter.service.metrics.refused(error.category()),
+        if let Err(error) = &outcome {
+            waiter.service.metrics.refused(error.category());
         }
         let done = Progress::Done(Box::new(outcome));
-        if let Progress::Waiting(Some(waker)) = std::mem::replace(&mut waiter.progress, done) {
+        if let Progress::Waiting(waker) = std::mem::replace(&mut waiter.progress, done) {
             waker.wake();
         }
     }
@@ -168,10 +167,7 @@ impl Waiters {
         if let Some(waiter) = self.all.get_mut(&id)
             && let Progress::Waiting(known) = &mut waiter.progress
         {
-            match known {
-                Some(known) => known.clone_from(waker),
-                None => *known = Some(waker.clone()),
-            }
+            known.clone_from(waker);
         }
     }
 

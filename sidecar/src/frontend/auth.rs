@@ -4,7 +4,7 @@
 use std::rc::Rc;
 
 use super::{Failure, Frontend};
-use crate::engine::{LeaseError, LeaseId, Policy};
+use crate::engine::{EngineError, LeaseId, Policy};
 
 /// The value of a call's `authorization`, if it has one: a header or metadata, depending on the protocol. Never shown.
 #[derive(Clone, Copy)]
@@ -21,7 +21,7 @@ impl Frontend {
         name: &str,
         credentials: Credentials<'_>,
     ) -> Result<Rc<Policy>, Failure> {
-        let policy = self.engine.policy(name.into())?;
+        let policy = self.engine.policy(name)?;
         if policy.requires_token() {
             self.check_token(credentials)?;
         }
@@ -31,9 +31,9 @@ impl Frontend {
     /// The lease with this id. An id that leads to no lease has nothing to protect.
     ///
     /// # Errors
-    /// [`LeaseError::Unknown`] for a text that is no id, [`Failure::Unauthorized`], and [`Failure::NoToken`].
+    /// [`EngineError::UnknownLease`] for a text that is no id, [`Failure::Unauthorized`], and [`Failure::NoToken`].
     pub(crate) fn lease(&self, id: &str, credentials: Credentials<'_>) -> Result<LeaseId, Failure> {
-        let id = LeaseId::parse(id).ok_or(LeaseError::Unknown)?;
+        let id = LeaseId::parse(id).ok_or(EngineError::UnknownLease)?;
         if self.engine.lease_requires_token(&id) {
             self.check_token(credentials)?;
         }

@@ -3,12 +3,12 @@
 use std::{cell::Cell, rc::Rc};
 
 use super::idempotency::Ticket;
-use crate::engine::{Connected, Engine, Granted, LeaseId};
+use crate::engine::{Connected, Engine, LeaseId, LeaseInfo};
 
 /// The outcome of a call that changes a lease, for every caller with the same Idempotency-Key.
 #[derive(Clone, Debug)]
 pub(crate) enum Outcome {
-    Granted(Rc<Granted>),
+    Granted(Rc<LeaseInfo>),
     Renewed(LeaseId),
     Released,
 }

@@ -1,7 +1,7 @@
 //! The errors of calls, apart from those of a protocol.
 
 use super::process::ProcessError;
-use crate::engine::{EngineError, LeaseError};
+use crate::engine::EngineError;
 
 /// Why a call failed.
 #[derive(Clone, Debug, thiserror::Error)]
@@ -30,9 +30,6 @@ pub enum Failure {
     /// An acquire, an inspection or a fence.
     #[error("{0}")]
     Engine(#[from] EngineError),
-    /// A call that names a lease.
-    #[error("{0}")]
-    Lease(#[from] LeaseError),
 }
 
 impl From<ProcessError> for Failure {

@@ -34,9 +34,8 @@ use tokio::{sync::Notify, task::LocalSet};
 use crate::{
     backend::memory::{Memory, MemoryStore},
     engine::{
-        Applied, BackendConfig, Config, Ending, Engine, EngineError, EngineFailure, Granted,
-        Limits, OnTerm, OpenError, Opener, Options, Origin, Policy, PolicySelector, Settings,
-        WaiterHandle,
+        Applied, BackendConfig, Config, Ending, Engine, EngineError, EngineFailure, LeaseInfo,
+        Limits, OnTerm, OpenError, Opener, Options, Origin, Policy, Settings, WaiterHandle,
     },
     metrics::{Metrics, Operation},
     policy,
@@ -340,7 +339,7 @@ impl Bench {
     }
 
     pub(super) fn policy(&self) -> Rc<Policy> {
-        self.engine.policy(PolicySelector::Named("p")).unwrap()
+        self.engine.policy("p").unwrap()
     }
 
     pub(super) fn begin(&self, name: &str, ask: Options) -> Result<WaiterHandle, EngineError> {
@@ -357,12 +356,12 @@ impl Bench {
     }
 
     /// A lease that is granted at once.
-    pub(super) fn grant(&self, name: &str) -> Granted {
+    pub(super) fn grant(&self, name: &str) -> LeaseInfo {
         self.try_now(name, Options::default()).unwrap()
     }
 
     /// The answer to an ask that is answered at once.
-    pub(super) fn try_now(&self, name: &str, ask: Options) -> Result<Granted, EngineError> {
+    pub(super) fn try_now(&self, name: &str, ask: Options) -> Result<LeaseInfo, EngineError> {
         now(&mut self.begin(name, ask)?).expect("the answer is there at the first poll")
     }
 

@@ -6,7 +6,7 @@ use pawl_lock::LossReason;
 
 use super::bench::{Answer, Bench, now, settings, turns, wait};
 use crate::{
-    engine::{Connected, EngineError, LeaseError, LeaseEvent, Limits, OnTerm, Options},
+    engine::{Connected, EngineError, LeaseEvent, Limits, OnTerm, Options},
     metrics::Operation,
 };
 
@@ -64,7 +64,7 @@ fn a_drain_releases_every_hold_and_answers_every_caller() {
         assert!(
             matches!(
                 told,
-                Err(LeaseError::Lost {
+                Err(EngineError::Lost {
                     reason: LossReason::Draining
                 })
             ),
@@ -195,7 +195,7 @@ fn leases_live_on_for_the_grace_of_the_drain() {
         assert!(engine.is_finished());
         assert!(matches!(
             bench.engine.lease(&slow.lease_id),
-            Err(LeaseError::Lost {
+            Err(EngineError::Lost {
                 reason: LossReason::Draining
             })
         ));

@@ -7,7 +7,7 @@ use pawl_lock::lease::Mode;
 use proptest::{collection::vec, prelude::*};
 
 use super::bench::{Bench, now, on_bench, settings, turns};
-use crate::engine::{Granted, Options, PolicySelector, WaiterHandle};
+use crate::engine::{LeaseInfo, Options, WaiterHandle};
 
 const SPECS: [&str; 4] = [
     "{backend: {memory: {}}, lease: {ttl: 10s}}",
@@ -63,7 +63,7 @@ fn step() -> impl Strategy<Value = Step> {
 #[derive(Default)]
 struct Callers {
     waiting: Vec<WaiterHandle>,
-    granted: Vec<Granted>,
+    granted: Vec<LeaseInfo>,
 }
 
 impl Callers {
@@ -100,7 +100,7 @@ impl Callers {
                     },
                     ..Options::default()
                 };
-                if bench.engine.policy(PolicySelector::Named("p")).is_err() {
+                if bench.engine.policy("p").is_err() {
                     return;
                 }
                 let begun = if is_several {

@@ -9,7 +9,7 @@ use pawl_lock::{
 
 use super::bench::{Answer, Gate, now, on_bench, turns, wait};
 use crate::{
-    engine::{EngineError, LeaseError, Options},
+    engine::{EngineError, Options},
     metrics::Operation,
 };
 
@@ -55,7 +55,7 @@ fn a_silent_backend_loses_the_lease_at_its_deadline_and_not_later() {
         assert!(
             matches!(
                 lost,
-                Err(LeaseError::Lost {
+                Err(EngineError::Lost {
                     reason: LossReason::Expired
                 })
             ),
@@ -63,7 +63,7 @@ fn a_silent_backend_loses_the_lease_at_its_deadline_and_not_later() {
         );
         let released = bench.engine.release(&granted.lease_id, false).await;
         assert!(
-            matches!(released, Err(LeaseError::Lost { .. })),
+            matches!(released, Err(EngineError::Lost { .. })),
             "the caller must know"
         );
         let losses = bench.metric("pawl_leases_lost_total");
@@ -82,7 +82,7 @@ fn a_suspended_process_answers_lost_first() {
         let is_lost = |error| {
             matches!(
                 error,
-                Err(LeaseError::Lost {
+                Err(EngineError::Lost {
                     reason: LossReason::Expired
                 })
             )
@@ -208,7 +208,9 @@ fn every_kind_of_failure_is_counted() {
             let failed = bench
                 .try_now(category.as_str(), Options::default())
                 .unwrap_err();
-            assert_eq!(failed.backend(), Some(category));
+            assert!(
+                matches!(failed, EngineError::Backend { error, .. } if error.category() == category)
+            );
             let line = format!(
                 r#"pawl_backend_errors_total{{backend="memory",operation="acquire",policy="p",reason="{}"}} 1"#,
                 category.as_str()

@@ -11,7 +11,7 @@ use pawl_lock::{
 
 use super::bench::{Answer, Bench, key, now, on_bench, settings, turns, wait};
 use crate::{
-    engine::{Connected, EngineError, LeaseError, LeaseEvent, LeaseId, Limit, Limits, Options},
+    engine::{Connected, EngineError, LeaseEvent, LeaseId, Limit, Limits, Options},
     metrics::Operation,
 };
 
@@ -22,7 +22,6 @@ fn a_free_key_is_granted_at_the_first_poll_and_a_repeated_one_without_the_backen
     on_bench(SPEC, async |bench| {
         let first = bench.grant("a");
         assert_eq!(first.grants[0].key, key("a"));
-        assert_eq!(first.waited, Duration::ZERO);
         assert_eq!(first.ttl.as_millis(), 3_000);
         let released = now(&mut Box::pin(bench.engine.release(&first.lease_id, false)));
         assert!(matches!(released, Some(Ok(()))), "{released:?}");
@@ -75,7 +74,8 @@ fn a_held_key_is_refused_to_a_try_and_handed_to_the_waiter_on_release() {
         bench.engine.release(&first.lease_id, false).await.unwrap();
         let second = waiter.await.unwrap();
         assert!(second.grants[0].token > first.grants[0].token);
-        assert_eq!(second.waited, Duration::from_secs(1));
+        let waited = bench.metric("pawl_lock_acquire_seconds_sum");
+        assert!(waited[0].ends_with(" 1"), "{waited:?}");
     });
 }
 
@@ -112,14 +112,14 @@ fn an_auto_renewed_lease_lives_on_and_a_manual_one_does_not() {
         let info = bench.engine.renew(&manual.lease_id, None).await.unwrap();
         // The hold may have been renewed up to a tenth of a second before.
         assert!(
-            info.expires_in > Duration::from_millis(2_800),
+            info.deadline.left(bench.engine.clock().now()) > Duration::from_millis(2_800),
             "{:?}",
-            info.expires_in
+            info.deadline
         );
         bench.pass_secs(4).await;
         assert!(bench.engine.lease(&auto.lease_id).is_ok());
         let lost = bench.engine.lease(&manual.lease_id).unwrap_err();
-        let LeaseError::Lost { reason } = lost else {
+        let EngineError::Lost { reason } = lost else {
             panic!("{lost}");
         };
         assert_eq!(reason, LossReason::NotRenewed);
@@ -137,9 +137,9 @@ fn a_renewal_takes_a_new_ttl_within_the_policys_bounds() {
             .unwrap();
         assert_eq!(info.ttl.as_millis(), 9_000);
         assert!(
-            info.expires_in > Duration::from_millis(8_800),
+            info.deadline.left(bench.engine.clock().now()) > Duration::from_millis(8_800),
             "{:?}",
-            info.expires_in
+            info.deadline
         );
         for seconds in [0, 10] {
             let refused = bench
@@ -147,7 +147,7 @@ fn a_renewal_takes_a_new_ttl_within_the_policys_bounds() {
                 .renew(&lease, Some(Duration::from_secs(seconds)))
                 .await;
             assert!(
-                matches!(refused, Err(LeaseError::Invalid { .. })),
+                matches!(refused, Err(EngineError::Invalid { .. })),
                 "{refused:?}"
             );
         }
@@ -166,7 +166,7 @@ fn a_renewal_that_fails_leaves_the_lease_to_its_deadline() {
             .renew(&lease, Some(Duration::from_secs(9)))
             .await;
         assert!(
-            matches!(failed, Err(LeaseError::Backend { .. })),
+            matches!(failed, Err(EngineError::NotRenewed { .. })),
             "{failed:?}"
         );
         assert!(bench.engine.lease(&lease).is_ok());
@@ -189,7 +189,7 @@ fn renewals_under_way_are_bounded() {
         assert!(
             matches!(
                 refused,
-                Some(Err(LeaseError::Limit {
+                Some(Err(EngineError::Limit {
                     limit: Limit::Renewals,
                     ..
                 }))
@@ -221,27 +221,27 @@ fn the_end_of_a_lease_is_remembered() {
         let lease = bench.grant("a").lease_id;
         bench.engine.release(&lease, false).await.unwrap();
         let twice = bench.engine.release(&lease, false).await;
-        assert!(matches!(twice, Err(LeaseError::Released)), "{twice:?}");
+        assert!(matches!(twice, Err(EngineError::Released)), "{twice:?}");
         assert!(matches!(
             bench.engine.lease(&lease),
-            Err(LeaseError::Released)
+            Err(EngineError::Released)
         ));
         assert!(matches!(
             bench.engine.renew(&lease, None).await,
-            Err(LeaseError::Released)
+            Err(EngineError::Released)
         ));
         assert!(matches!(
             bench.engine.subscribe(&lease),
-            Err(LeaseError::Released)
+            Err(EngineError::Released)
         ));
         let forged = LeaseId::random();
         assert!(matches!(
             bench.engine.lease(&forged),
-            Err(LeaseError::Unknown)
+            Err(EngineError::UnknownLease)
         ));
         assert!(matches!(
             bench.engine.release(&forged, true).await,
-            Err(LeaseError::Unknown)
+            Err(EngineError::UnknownLease)
         ));
     });
 }
@@ -296,7 +296,7 @@ fn an_idle_lease_ends_unless_a_stream_is_open() {
         assert!(
             matches!(
                 lost,
-                Err(LeaseError::Lost {
+                Err(EngineError::Lost {
                     reason: LossReason::Idle
                 })
             ),
@@ -313,7 +313,7 @@ fn an_idle_lease_ends_unless_a_stream_is_open() {
         assert!(
             matches!(
                 lost,
-                Err(LeaseError::Lost {
+                Err(EngineError::Lost {
                     reason: LossReason::Idle
                 })
             ),
@@ -361,7 +361,7 @@ fn only_a_lease_without_a_sign_of_life_ends_after_ten_minutes() {
 
 fn loss(bench: &Bench, lease: &LeaseId) -> Option<LossReason> {
     match bench.engine.lease(lease) {
-        Err(LeaseError::Lost { reason }) => Some(reason),
+        Err(EngineError::Lost { reason }) => Some(reason),
         _ => None,
     }
 }
@@ -447,7 +447,7 @@ fn a_confirmed_release_waits_for_the_backend() {
             assert!(now(&mut release).is_none());
             assert!(matches!(
                 bench.engine.lease(&lease),
-                Err(LeaseError::Released)
+                Err(EngineError::Released)
             ));
             gate.open();
             release.await.unwrap();
@@ -465,7 +465,7 @@ fn a_release_that_is_unconfirmed_can_be_asked_about_until_it_is() {
             .set_all(&Answer::Fail(Category::Connection, Outcome::Unknown));
         let unconfirmed = bench.engine.release(&lease, true).await;
         assert!(
-            matches!(unconfirmed, Err(LeaseError::Unconfirmed { .. })),
+            matches!(unconfirmed, Err(EngineError::Unconfirmed { .. })),
             "{unconfirmed:?}"
         );
         let engine = bench.engine.clone();
@@ -476,7 +476,7 @@ fn a_release_that_is_unconfirmed_can_be_asked_about_until_it_is() {
         again.await.unwrap();
         bench.engine.release(&lease, true).await.unwrap();
         let plain = bench.engine.release(&lease, false).await;
-        assert!(matches!(plain, Err(LeaseError::Released)), "{plain:?}");
+        assert!(matches!(plain, Err(EngineError::Released)), "{plain:?}");
     });
 }
 

@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use super::bench::{Bench, key, now, on_bench, settings, turns, wait};
-use crate::engine::{EngineError, Field, FieldProblem, Limit, Limits, Options, PolicySelector};
+use crate::engine::{EngineError, FieldProblem, Limit, Limits, Options};
 
-fn limit(error: EngineError) -> (Limit, u64) {
+fn limit(error: EngineError) -> (Limit, usize) {
     match error {
         EngineError::Limit { limit, most, .. } => (limit, most),
         other => panic!("{other}"),
@@ -155,22 +155,19 @@ fn the_policy_bounds_the_options_of_an_acquire() {
         let most = seconds(5);
         assert_eq!(
             problem(ttl(seconds(6))),
-            (Field::Ttl, FieldProblem::TooLong { most })
+            ("ttl", FieldProblem::TooLong { most })
         );
         assert_eq!(
             problem(ttl(Duration::MAX)),
-            (Field::Ttl, FieldProblem::TooLong { most })
+            ("ttl", FieldProblem::TooLong { most })
         );
         let least = Duration::from_millis(100);
         assert_eq!(
             problem(ttl(Duration::ZERO)),
-            (Field::Ttl, FieldProblem::TooShort { least })
+            ("ttl", FieldProblem::TooShort { least })
         );
         let most = seconds(3);
-        assert_eq!(
-            problem(wait(4)),
-            (Field::Wait, FieldProblem::TooLong { most })
-        );
+        assert_eq!(problem(wait(4)), ("wait", FieldProblem::TooLong { most }));
         let max_hold = |hold| Options {
             max_hold: Some(hold),
             ..Options::default()
@@ -178,11 +175,11 @@ fn the_policy_bounds_the_options_of_an_acquire() {
         let most = seconds(8);
         assert_eq!(
             problem(max_hold(seconds(9))),
-            (Field::MaxHold, FieldProblem::TooLong { most })
+            ("maxHold", FieldProblem::TooLong { most })
         );
         assert_eq!(
             problem(max_hold(Duration::ZERO)),
-            (Field::MaxHold, FieldProblem::TooShort { least })
+            ("maxHold", FieldProblem::TooShort { least })
         );
         let granted = bench.try_now("a", ttl(seconds(5))).unwrap();
         assert_eq!(granted.ttl.as_millis(), 5_000);
@@ -212,7 +209,7 @@ fn keys_outside_of_the_policy_are_refused_with_its_patterns() {
 #[test]
 fn the_only_policy_needs_no_name() {
     on_bench("{backend: {memory: {}}}", async |bench| {
-        let find = |text: &'static str| bench.engine.policy(PolicySelector::from(text));
+        let find = |text: &'static str| bench.engine.policy(text);
         assert_eq!(find("-").unwrap().name().as_str(), "p");
         assert_eq!(find("p").unwrap().name().as_str(), "p");
         for unknown in ["q", "", "P", "a b"] {

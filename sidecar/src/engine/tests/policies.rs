@@ -5,7 +5,7 @@ use std::time::Duration;
 use pawl_lock::LossReason;
 
 use super::bench::{now, on_bench, settings, turns, wait};
-use crate::engine::{Applied, EngineError, LeaseError, Options, PolicySelector, SWITCH_TIMEOUT};
+use crate::engine::{Applied, EngineError, Options, SWITCH_TIMEOUT};
 
 const MEMORY: &str = "{backend: {memory: {}}}";
 /// Another scope is another backend.
@@ -34,7 +34,7 @@ fn new_terms_apply_to_later_grants() {
         );
         assert!(matches!(
             bench.engine.lease(&new.lease_id),
-            Err(LeaseError::Lost {
+            Err(EngineError::Lost {
                 reason: LossReason::MaxHold
             })
         ));
@@ -58,7 +58,7 @@ fn a_removed_policy_is_unknown_at_once_and_its_leases_live_on() {
             now(&mut waiter),
             Some(Err(EngineError::UnknownPolicy { .. }))
         ));
-        assert!(bench.engine.policy(PolicySelector::Named("p")).is_err());
+        assert!(bench.engine.policy("p").is_err());
         let late = bench
             .engine
             .begin(&policy, super::bench::key("c"), Options::default());
@@ -155,7 +155,7 @@ fn leases_on_an_old_backend_have_a_minute() {
         assert!(
             matches!(
                 lost,
-                Err(LeaseError::Lost {
+                Err(EngineError::Lost {
                     reason: LossReason::PolicyRemoved
                 })
             ),
@@ -195,7 +195,7 @@ fn a_backend_that_cannot_be_opened_is_refused_or_the_last_good_one_kept() {
             ("SecretMissing", "SecretMissing")
         );
         bench.grant("a");
-        let q = bench.engine.policy(PolicySelector::Named("q")).unwrap();
+        let q = bench.engine.policy("q").unwrap();
         let refused = bench
             .engine
             .begin(&q, super::bench::key("a"), Options::default());

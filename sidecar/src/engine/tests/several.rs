@@ -5,7 +5,7 @@ use std::time::Duration;
 use pawl_lock::{LossReason, lease::Renew};
 
 use super::bench::{Bench, key, now, on_bench, turns, wait};
-use crate::engine::{EngineError, Field, FieldProblem, LeaseError, LeaseEvent, MAX_KEYS, Options};
+use crate::engine::{EngineError, FieldProblem, LeaseEvent, MAX_KEYS, Options};
 
 const SPEC: &str = "{backend: {memory: {}}, lease: {ttl: 3s, retain: 0s}}";
 
@@ -113,7 +113,7 @@ fn taken_keys_are_renewed_for_an_owner_that_renews_manually() {
         assert!(
             matches!(
                 lost,
-                Err(LeaseError::Lost {
+                Err(EngineError::Lost {
                     reason: LossReason::NotRenewed
                 })
             ),
@@ -154,7 +154,7 @@ fn the_loss_of_one_key_is_the_loss_of_all() {
         assert!(
             matches!(
                 lost,
-                Err(LeaseError::Lost {
+                Err(EngineError::Lost {
                     reason: LossReason::NotOwner
                 })
             ),
@@ -250,7 +250,7 @@ fn keys_are_checked_before_any_is_taken() {
                 |names: &[&str]| bench.begin_several(names, Options::default()).unwrap_err();
             let problem = |error: EngineError| match error {
                 EngineError::Invalid {
-                    field: Field::Keys,
+                    field: "keys",
                     problem,
                 } => problem,
                 other => panic!("{other}"),

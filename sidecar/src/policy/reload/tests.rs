@@ -17,7 +17,7 @@ use tokio::task::LocalSet;
 
 use super::*;
 use crate::{
-    engine::{BackendConfig, Config, Ending, Limits, OpenError, Opener, Options, PolicySelector},
+    engine::{BackendConfig, Config, Ending, Limits, OpenError, Opener, Options},
     policy::Backends,
 };
 
@@ -265,7 +265,7 @@ fn the_kubelets_swap_is_seen_and_leases_live_through_it() {
         tokio::task::spawn_local(async move { engine.run(signal, Ending::default()).await });
         tokio::task::spawn_local(sidecar.reloader().run(Hangups::install().unwrap(), ()));
         assert_eq!(sidecar.served(), [("p".to_owned(), 1)]);
-        let policy = sidecar.engine.policy(PolicySelector::Only).unwrap();
+        let policy = sidecar.engine.policy("-").unwrap();
         let key = Key::try_new("a").unwrap();
         let held = sidecar
             .engine
@@ -341,7 +341,7 @@ fn a_policy_that_is_made_anew_elsewhere_waits_for_the_leases_of_the_old_one() {
         let (engine, signal) = (sidecar.engine.clone(), drain.signal());
         tokio::task::spawn_local(async move { engine.run(signal, Ending::default()).await });
         tokio::task::spawn_local(sidecar.reloader().run(Hangups::install().unwrap(), ()));
-        let policy = sidecar.engine.policy(PolicySelector::Only).unwrap();
+        let policy = sidecar.engine.policy("-").unwrap();
         let key = Key::try_new("a").unwrap();
         let held = sidecar.engine.acquire(&policy, key, Options::default());
         let held = held.await.unwrap();
