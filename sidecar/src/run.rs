@@ -90,13 +90,12 @@ pub async fn run(config: Config) -> Result<(), RunError> {
         metrics: metrics.clone(),
         readiness: readiness.clone(),
     });
-    let api = api::bind(api::Config {
+    let api = api::Server::bind(api::Config {
         engine: engine.clone(),
         token: load_token(&config)?,
         listen: config.listen,
         socket: config.socket.clone(),
         audience: config.audience,
-        connections: api::Connections::default(),
     })?;
     for address in api.addresses() {
         tracing::info!(%address, "lock API listening");

@@ -2,7 +2,7 @@
 
 use pawl_crds::KeyPattern;
 use pawl_lock::{Key, Namespace, Owner, PolicyName, name::HoldId};
-use pawl_sidecar::{api::path, backend::Scope};
+use pawl_sidecar::{api::route, backend::Scope};
 
 /// The first line is a pattern, the rest a key as it stands in a path. A key has no control character and no segment
 /// that programs resolve, and every spelling leads to the same key.
@@ -12,7 +12,7 @@ pub fn key(input: &[u8]) {
     };
     let (first, rest) = text.split_once('\n').unwrap_or(("", text));
     names(rest);
-    let Ok(key) = path::key(rest) else {
+    let Ok(key) = route::key(rest) else {
         let is_plain = !rest.contains('%') && rest.split('/').all(|part| !part.is_empty());
         assert!(
             !is_plain || Key::try_new(rest).is_err(),
@@ -29,7 +29,7 @@ pub fn key(input: &[u8]) {
     let spelt = text
         .bytes()
         .fold(String::new(), |spelt, byte| spelt + &format!("%{byte:02X}"));
-    assert_eq!(path::key(&spelt).as_ref(), Ok(&key));
+    assert_eq!(route::key(&spelt).as_ref(), Ok(&key));
     if let Ok(pattern) = KeyPattern::try_new(first) {
         assert_eq!(pattern.as_str(), first);
         let expected = glob(first.as_bytes(), text.as_bytes());

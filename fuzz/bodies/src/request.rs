@@ -2,9 +2,9 @@
 
 use pawl_lock::Key;
 use pawl_sidecar::api::{
-    json,
-    path::{self, Route},
+    body::Body,
     request::{Arrived, MAX_BODY, MAX_HEAD, MAX_TARGET, Request},
+    route::{self, Route, Verb},
 };
 
 const PORT: Option<u16> = Some(8080);
@@ -53,32 +53,29 @@ fn taken(request: &Request<'_>) {
         let is_plain = |byte: &u8| *byte == b'\t' || !byte.is_ascii_control();
         assert!(value.iter().all(is_plain), "{value:?}");
     }
-    if let Some(Route::Lock { key, .. } | Route::Fence { key, .. }) = Route::parse(request.path)
-        && let Ok(key) = path::key(key)
+    if let Some(route) = Route::parse(request.path)
+        && let Ok(key) = route::key(route.key)
     {
         assert_eq!(Key::try_new(key.as_str()), Ok(key));
     }
 }
 
-/// Each field has at most one meaning, and refusals are short.
-fn fields(body: &[u8]) {
-    const KNOWN: &[&str] = &["ttl", "wait", "owner", "keys", "token"];
-    let read = match json::fields(body, KNOWN) {
-        Ok(read) => read,
-        Err(error) => {
-            assert!(error.to_string().len() < 1024, "{error}");
-            return;
+/// A body sets only the fields of its verb, and refusals are short.
+fn fields(bytes: &[u8]) {
+    for verb in [
+        Verb::Acquire,
+        Verb::AcquireSeveral,
+        Verb::Renew,
+        Verb::Fence,
+        Verb::Release,
+    ] {
+        match Body::parse(Some(b"application/json"), bytes, verb) {
+            Ok(body) => {
+                assert!(body.keys.is_none() || verb == Verb::AcquireSeveral);
+                assert!(body.fencing_token.is_none() || verb == Verb::Fence);
+                assert!(body == Body::default() || verb != Verb::Release);
+            }
+            Err(error) => assert!(error.to_string().len() < 1024, "{error}"),
         }
-    };
-    assert!(read.len() <= KNOWN.len());
-    for (name, given) in &read {
-        assert!(KNOWN.contains(&name.as_ref()));
-        let duration = given.duration("ttl", "\"10s\"").is_ok();
-        let text = given.text("owner", "\"me\"").is_ok();
-        let whole = given.whole("token", 1, 1 << 53, "7");
-        let texts = given.texts("keys", "[\"a\"]").map(Iterator::count).is_ok();
-        assert!(text || !duration);
-        assert!(usize::from(text) + usize::from(whole.is_ok()) + usize::from(texts) <= 1);
-        assert!(whole.is_err() || whole.is_ok_and(|whole| (1..=1 << 53).contains(&whole)));
     }
 }

@@ -2,167 +2,113 @@
 
 use std::rc::Rc;
 
-use pawl_kit::telemetry::RequestTrace;
+use pawl_lock::{Instant, Key};
 
 use super::{
     Api,
-    checked::Request,
+    body::{Body, BodyError},
+    delivery::{self, Delivery},
     error::ApiError,
-    path,
-    reply::Caller,
+    idempotency::RequestKey,
+    request::Request,
+    response::Response,
     step::Step,
     stream::Stream,
-    terms::{self, Terms},
-    waiting::Waiting,
+    view,
 };
 use crate::{
-    engine::{Keys, Options, Policy},
-    frontend::{Ended, RequestKey},
+    engine::{Keys, LeaseInfo, Policy},
+    transport::Socket,
 };
 
-/// One key.
-pub(super) fn one(
-    api: &Rc<Api>,
-    request: &Request<'_>,
-    policy: &str,
-    key: &str,
-    trace: RequestTrace,
-) -> Step {
-    let asked = (|| {
-        let policy = admit(api, request, policy)?;
-        let key = path::key(key)?;
-        let terms = terms::of_one(request)?;
-        Asked::new(api, request, policy, Keys::One(key), terms)
-    })();
-    begin(api, asked, false, trace)
-}
-
-/// Several keys.
-pub(super) fn several(
-    api: &Rc<Api>,
-    request: &Request<'_>,
-    policy: &str,
-    trace: RequestTrace,
-) -> Step {
-    let asked = (|| {
-        let policy = admit(api, request, policy)?;
-        let (keys, terms) = terms::of_several(request)?;
-        Asked::new(api, request, policy, Keys::Several(keys), terms)
-    })();
-    begin(api, asked, true, trace)
-}
-
-fn admit(api: &Api, request: &Request<'_>, policy: &str) -> Result<Rc<Policy>, ApiError> {
-    request.check_no_query()?;
-    Ok(api.frontend.policy(policy, request.credentials())?)
-}
-
-/// An acquire as its request describes it.
-struct Asked<'a> {
-    policy: Rc<Policy>,
-    keys: Keys,
-    ask: Options,
-    /// The end of the process that the lease is to be bound to.
-    process: Option<Ended>,
-    key: Option<RequestKey<'a>>,
-    is_stream: bool,
-}
-
-impl<'a> Asked<'a> {
-    fn new(
-        api: &Api,
-        request: &Request<'a>,
-        policy: Rc<Policy>,
-        keys: Keys,
-        Terms { ask, is_bound }: Terms,
-    ) -> Result<Self, ApiError> {
-        let process = is_bound.then(|| api.frontend.process(request.socket));
-        Ok(Self {
-            policy,
-            keys,
-            ask,
-            process: process.transpose()?,
-            key: request.key()?,
-            is_stream: wants_stream(request),
-        })
-    }
-}
-
-fn begin(
-    api: &Rc<Api>,
-    asked: Result<Asked<'_>, ApiError>,
+/// The properties of a request that its grant shows. A replayed grant shows those of the request that it answers.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Caller {
+    /// The instant at which the request was complete. `waitedMs` counts from here.
+    asked: Instant,
+    /// Whether the keys were in the body.
     is_several: bool,
-    trace: RequestTrace,
-) -> Step {
-    let caller = Caller {
-        is_several,
-        ..Caller::now(api)
-    };
-    let Asked {
-        policy,
-        keys,
-        ask,
-        process,
-        key,
-        is_stream,
-    } = match asked {
-        Ok(asked) => asked,
-        Err(error) => return Step::done(Err(error), trace),
-    };
-    match (is_stream, key) {
-        (false, None) => match api.engine().begin(&policy, keys, ask) {
-            Ok(pending) => Step::Acquire(Waiting {
-                pending,
-                process,
-                caller,
-                trace,
-            }),
-            Err(error) => Step::done(Err(error.into()), trace),
-        },
-        (false, Some(key)) => {
-            let begun = api
-                .frontend
-                .acquire_once(&key, (policy, keys, ask), process);
-            Step::keyed(api, begun, caller, trace, true)
-        }
-        (true, None) => {
-            // The connection shows the owner's life, and ends with the process.
-            drop(process);
-            let ask = Options {
-                attached: true,
-                ..ask
-            };
-            match api.engine().begin(&policy, keys, ask) {
-                Ok(pending) => Step::Stream(Box::new(Stream::hold(pending, caller, trace))),
-                Err(error) => Step::done(Err(error.into()), trace),
-            }
-        }
-        (true, Some(_)) => {
-            let problem =
-                "an event stream has no Idempotency-Key: the lease lives as long as its connection";
-            Step::done(Err(ApiError::Parameter(problem)), trace)
+}
+
+impl Caller {
+    /// The JSON of a grant, with the time that is left now.
+    pub(super) fn grant(self, api: &Api, lease: &LeaseInfo) -> Vec<u8> {
+        view::grant(lease, self.is_several, self.asked, api.engine.clock().now())
+    }
+
+    /// The answer that delivers a grant.
+    pub(super) fn respond(self, api: &Api, lease: &LeaseInfo, delivery: Rc<Delivery>) -> Response {
+        Response {
+            delivery: Some(delivery),
+            ..Response::json(self.grant(api, lease))
         }
     }
 }
 
-/// Whether the caller wants the lease as an event stream.
-fn wants_stream(request: &Request<'_>) -> bool {
-    let accept = request.head.headers.accept.unwrap_or_default();
-    accept.split(|byte| *byte == b',').any(|range| {
-        let kind = range.split(|byte| *byte == b';').next().unwrap_or_default();
-        kind.trim_ascii().eq_ignore_ascii_case(b"text/event-stream") && !is_refused(range)
-    })
+/// Acquires the key of the path, or else the keys of the body.
+pub(super) fn begin(
+    api: &Rc<Api>,
+    policy: Rc<Policy>,
+    key: Option<Key>,
+    body: Body,
+    request: &Request<'_>,
+    socket: &Socket,
+) -> Result<Step, ApiError> {
+    let caller = Caller {
+        asked: api.engine.clock().now(),
+        is_several: key.is_none(),
+    };
+    let keys = key.map(Keys::One).or(body.keys.map(Keys::Several));
+    let keys = keys.ok_or_else(|| BodyError::missing("keys"))?;
+    let process = body
+        .is_bound
+        .then(|| api.processes.watch(socket))
+        .transpose()?;
+    let mut options = body.options;
+    options.attached = request.headers.accept.is_some_and(wants_stream);
+    match (options.attached, RequestKey::of(request)?) {
+        (false, None) => {
+            let waiter = api.engine.begin(&policy, keys, options)?;
+            Ok(Step::Acquire(waiter, caller, process))
+        }
+        // The process is not watched, because the connection ends with it.
+        (true, None) => {
+            let waiter = api.engine.begin(&policy, keys, options)?;
+            Ok(Step::Stream(Box::new(Stream::Hold(waiter, caller))))
+        }
+        (false, Some(once)) => {
+            let engine = api.engine.clone();
+            let work = |ticket| async move {
+                let id = engine.acquire(&policy, keys, options).await?.lease_id;
+                Ok((id, Some(Delivery::new(&engine, id, process, Some(ticket)))))
+            };
+            delivery::once(
+                api,
+                &once,
+                work,
+                Step::Cancellable,
+                move |api, id, delivery| {
+                    let lease = api.engine.lease(&id)?;
+                    let delivery = delivery.unwrap_or_else(|| Delivery::again(&api.engine, id));
+                    Ok(caller.respond(api, &lease, delivery))
+                },
+            )
+        }
+        (true, Some(_)) => Err(ApiError::Parameter(
+            "an event stream has no Idempotency-Key: the lease lives as long as its connection",
+        )),
+    }
 }
 
-/// Whether a media range has the weight zero, which means "not this" (RFC 9110, 12.4.2).
-fn is_refused(range: &[u8]) -> bool {
-    range.split(|byte| *byte == b';').skip(1).any(|parameter| {
-        let weight = parameter.trim_ascii();
-        let weight = weight
-            .strip_prefix(b"q=")
-            .or_else(|| weight.strip_prefix(b"Q="));
-        weight.is_some_and(|weight| {
-            weight.first() == Some(&b'0') && weight.iter().all(|byte| matches!(byte, b'0' | b'.'))
-        })
+/// Whether `Accept` asks for the lease as an event stream. The weight zero means "not this" (RFC 9110, 12.4.2).
+fn wants_stream(accept: &[u8]) -> bool {
+    let is_zero = |parameter: &[u8]| match parameter {
+        [b'q' | b'Q', b'=', b'0', rest @ ..] => rest.iter().all(|byte| matches!(byte, b'0' | b'.')),
+        _ => false,
+    };
+    accept.split(|byte| *byte == b',').any(|range| {
+        let mut parts = range.split(|byte| *byte == b';').map(<[u8]>::trim_ascii);
+        let kind = parts.next().unwrap_or_default();
+        kind.eq_ignore_ascii_case(b"text/event-stream") && !parts.any(is_zero)
     })
 }

@@ -1,6 +1,7 @@
 //! The error codes of the API, explained in `docs/errors.md`.
 
 use http::StatusCode;
+use pawl_kit::problem::Problem;
 
 macro_rules! codes {
     ($($(#[doc = $doc:literal])+ $name:ident = $status:ident $code:literal $title:literal,)*) => {
@@ -31,6 +32,13 @@ macro_rules! codes {
             }
         }
     };
+}
+
+impl Code {
+    /// A problem of this kind.
+    pub(super) fn problem(self, detail: &dyn std::fmt::Display) -> Problem {
+        Problem::new(self.status(), self.as_str(), self.title()).with_detail(detail.to_string())
+    }
 }
 
 codes! {

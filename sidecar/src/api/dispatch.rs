@@ -2,75 +2,73 @@
 
 use std::rc::Rc;
 
-use http::{HeaderMap, HeaderValue, Method};
-use pawl_kit::telemetry::RequestTrace;
-
 use super::{
     Api, acquire,
-    checked::Request,
+    body::Body,
     error::ApiError,
-    events, fence, inspect, lease, overview,
-    path::Route,
-    release, renew,
-    request::{Headers, Request as Head},
+    idempotency::RequestKey,
+    lease, lock,
+    request::Request,
+    route::{self, Route, Verb},
     step::Step,
+    trace::Trace,
 };
 use crate::transport::Socket;
 
-/// Finds the verb, which answers at once or leaves a step that waits.
-pub(super) fn begin(api: &Rc<Api>, head: &Head<'_>, socket: &Socket) -> Step {
-    let Some(route) = Route::parse(head.path) else {
-        let trace = trace(head, "");
-        return Step::done(Err(ApiError::UnknownPath), trace);
+/// Calls the verb of a request, which answers at once or leaves a step that waits.
+pub(super) fn begin(api: &Rc<Api>, request: &Request<'_>, socket: &Socket) -> (Step, Trace) {
+    let route = Route::parse(request.path);
+    let trace = Trace::begin(request, route.map_or("", |route| route.pattern));
+    let step = match route {
+        Some(route) => call(api, request, route, socket),
+        None => Err(ApiError::UnknownPath),
     };
-    let trace = trace(head, route.pattern());
-    let request = Request {
-        head,
-        body: &head.body,
-        socket,
-    };
-    let verdict = match (route, head.method) {
-        (Route::Lock { policy, key }, "POST") => {
-            return acquire::one(api, &request, policy, key, trace);
-        }
-        (Route::Locks { policy }, "POST") => {
-            return acquire::several(api, &request, policy, trace);
-        }
-        (Route::Lock { policy, key }, "GET") => {
-            return inspect::begin(api, &request, policy, key, trace);
-        }
-        (Route::Locks { policy }, "GET") => overview::answer(api, &request, policy),
-        (Route::Lease { id }, "GET") => lease::answer(api, &request, id),
-        (Route::Lease { id }, "DELETE") => return release::begin(api, &request, id, trace),
-        (Route::Renew { id }, "POST") => return renew::begin(api, &request, id, trace),
-        (Route::Events { id }, "GET") => return events::begin(api, &request, id, trace),
-        (Route::Fence { policy, key }, "POST") => {
-            return fence::begin(api, &request, policy, key, trace);
-        }
-        _ => Err(ApiError::Method {
-            allow: route.allow(),
-        }),
-    };
-    Step::done(verdict, trace)
+    let step = step.unwrap_or_else(|error| Step::Done(error.response(&trace)));
+    (step, trace)
 }
 
-fn trace(head: &Head<'_>, pattern: &'static str) -> RequestTrace {
-    let method = Method::from_bytes(head.method.as_bytes()).unwrap_or_default();
-    RequestTrace::begin(&trace_headers(&head.headers), &method, pattern)
-}
-
-/// The trace headers; no allocation where there are none.
-fn trace_headers(fields: &Headers<'_>) -> HeaderMap {
-    let mut headers = HeaderMap::new();
-    for (name, value) in [
-        ("traceparent", fields.traceparent),
-        ("tracestate", fields.tracestate),
-    ] {
-        if let Some(value) = value
-            && let Ok(value) = HeaderValue::from_bytes(value)
-        {
-            headers.insert(name, value);
+fn call(
+    api: &Rc<Api>,
+    request: &Request<'_>,
+    route: Route<'_>,
+    socket: &Socket,
+) -> Result<Step, ApiError> {
+    let verb = route
+        .verb(request.method)
+        .ok_or_else(|| ApiError::Method(route.allow()))?;
+    let confirm = confirm(request.query, verb)?;
+    // A verb with fields reports their faults after those of the token and the key.
+    let body = match Body::parse(request.headers.content_type, &request.body, verb) {
+        Err(error) if verb.fields().is_empty() => return Err(error.into()),
+        body => body,
+    };
+    let policy = || api.policy(route.name, request.headers.authorization);
+    let lease = || api.lease(route.name, request.headers.authorization);
+    let key = || route::key(route.key);
+    let once = || RequestKey::of(request);
+    match verb {
+        Verb::Acquire | Verb::AcquireSeveral => {
+            let (policy, key) = (policy()?, (verb == Verb::Acquire).then(key).transpose()?);
+            acquire::begin(api, policy, key, body?, request, socket)
         }
+        Verb::Inspect => Ok(lock::inspect(api, policy()?, key()?)),
+        Verb::Overview => Ok(lock::overview(api, &*policy()?)),
+        Verb::Fence => lock::fence(api, policy()?, key()?, body?),
+        Verb::Show => lease::show(api, &lease()?).map(Step::Done),
+        Verb::Renew => lease::renew(api, lease()?, body?.options.ttl, once()?),
+        Verb::Release => lease::release(api, once()?, lease()?, confirm),
+        Verb::Events => lease::events(api, &lease()?),
     }
-    headers
+}
+
+/// Reads the query. Only a release has one: `?confirm=true`.
+fn confirm(query: &str, verb: Verb) -> Result<bool, ApiError> {
+    match (query, verb) {
+        ("", _) | ("confirm=false", Verb::Release) => Ok(false),
+        ("confirm=true", Verb::Release) => Ok(true),
+        (_, Verb::Release) => Err(ApiError::Parameter(
+            "the only query parameter of a release is confirm, true or false",
+        )),
+        _ => Err(ApiError::Parameter("this call has no query parameters")),
+    }
 }

@@ -1,10 +1,10 @@
 //! The bytes of answers.
 
-use std::{borrow::Cow, io::Write};
+use std::{borrow::Cow, io::Write, rc::Rc};
 
 use http::StatusCode;
 
-use super::request::Form;
+use super::{delivery::Delivery, request::Form};
 
 /// A whole answer.
 #[derive(Debug)]
@@ -13,6 +13,8 @@ pub(super) struct Response {
     /// The header lines besides those that all answers have, each with its CR LF.
     pub(super) headers: Cow<'static, str>,
     pub(super) body: Vec<u8>,
+    /// The grant that it delivers.
+    pub(super) delivery: Option<Rc<Delivery>>,
 }
 
 impl Response {
@@ -22,6 +24,7 @@ impl Response {
             status: StatusCode::NO_CONTENT,
             headers: Cow::Borrowed(""),
             body: Vec::new(),
+            delivery: None,
         }
     }
 
@@ -31,6 +34,7 @@ impl Response {
             status: StatusCode::OK,
             headers: Cow::Borrowed("content-type: application/json\r\n"),
             body,
+            delivery: None,
         }
     }
 

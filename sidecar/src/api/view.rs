@@ -3,17 +3,131 @@
 use std::time::Duration;
 
 use pawl_kit::clock::Wall;
-use pawl_lock::{FencingToken, Instant, lease::Renew};
+use pawl_lock::{FencingToken, Instant, Key, LossReason, PolicyName, lease::Renew};
 use serde::Serialize;
 
 use super::error::loss_detail;
 use crate::engine::{HolderInfo, KeyGrant, KeyInfo, LeaseInfo, PolicyView};
 
-/// Serializes the body of an answer, or the data of an event.
-pub(super) fn json(value: &impl Serialize) -> Vec<u8> {
-    let mut body = Vec::with_capacity(320);
-    serde_json::to_writer(&mut body, value).expect("a vector takes everything, and keys are texts");
-    body
+/// A granted lease as it is at `now`, for a caller whose request arrived at `asked`.
+pub(super) fn grant(lease: &LeaseInfo, is_several: bool, asked: Instant, now: Instant) -> Vec<u8> {
+    object(|json| {
+        json.put("leaseId", lease.lease_id.to_text());
+        json.put("policy", lease.policy.as_str());
+        if !is_several {
+            put_key(json, &lease.grants[0]);
+        }
+        json.put("mode", lease.mode.as_str());
+        json.put("ttlMs", lease.ttl.as_millis());
+        put_expiry(json, lease.deadline.left(now), lease.valid_until);
+        json.put("waitedMs", millis(now.saturating_since(asked)));
+        if is_several {
+            json.put_list("grants", &lease.grants, put_key);
+        }
+    })
+}
+
+/// The state of a lease at `now`.
+pub(super) fn lease(lease: &LeaseInfo, now: Instant) -> Vec<u8> {
+    let renew = match lease.renew {
+        Renew::Auto => "auto",
+        Renew::Manual => "manual",
+    };
+    object(|json| {
+        json.put("policy", lease.policy.as_str());
+        if let [only] = &lease.grants[..] {
+            put_key(json, only);
+        }
+        json.put("state", state(lease.is_uncertain));
+        json.put("owner", lease.owner.as_str());
+        json.put("mode", lease.mode.as_str());
+        json.put("renew", renew);
+        json.put("ttlMs", lease.ttl.as_millis());
+        put_expiry(json, lease.deadline.left(now), lease.valid_until);
+        json.put("grantedAt", lease.granted_at);
+        json.put("heldForMs", millis(lease.held_for));
+        if lease.grants.len() > 1 {
+            json.put_list("grants", &lease.grants, put_key);
+        }
+    })
+}
+
+/// The state of a key. The first holder's fields stand at the top, too.
+pub(super) fn key(policy: &PolicyName, key: &Key, info: &KeyInfo, now: Wall) -> Vec<u8> {
+    let put_holder = |json: &mut Object, holder: &HolderInfo| {
+        json.put("owner", holder.owner.as_str());
+        json.put("mode", holder.mode.as_str());
+        json.put_some("fencingToken", holder.token.map(FencingToken::get));
+        json.put_some("since", holder.held_for.map(|time| now.minus(time)));
+        json.put_some("heldForMs", holder.held_for.map(millis));
+        json.put_some("expiresInMs", holder.expires_in.map(millis));
+    };
+    object(|json| {
+        json.put("policy", policy.as_str());
+        json.put("key", key.as_str());
+        json.put("held", !info.holders.is_empty());
+        if let Some(first) = info.holders.first() {
+            put_holder(json, first);
+        }
+        json.put("waiters", info.waiters);
+        json.put("local", info.is_local);
+        json.put("confirmed", info.is_confirmed);
+        json.put_list("holders", &info.holders, put_holder);
+    })
+}
+
+/// The work of a sidecar under a policy.
+pub(super) fn overview(view: &PolicyView) -> Vec<u8> {
+    object(|json| {
+        json.put("policy", view.name.as_str());
+        json.put("backend", view.backend);
+        json.put_list("leases", &view.leases, |json, lease| {
+            json.put("key", lease.key.as_str());
+            json.put("owner", lease.owner.as_str());
+            json.put("mode", lease.mode.as_str());
+            json.put("state", state(lease.is_uncertain));
+            json.put("fencingToken", lease.token.get());
+            json.put("heldForMs", millis(lease.held_for));
+            json.put("expiresInMs", millis(lease.expires_in));
+        });
+        json.put("leaseCount", view.lease_count);
+        json.put_list("holds", &view.keys, |json, key| {
+            json.put("key", key.key.as_str());
+            json.put("held", key.is_held);
+            json.put("leases", key.leases);
+            json.put("waiters", key.waiters);
+        });
+        json.put("holdCount", view.key_count);
+        json.put("waiters", view.waiter_count);
+    })
+}
+
+/// The answer of a fence that accepted a token.
+pub(super) fn fenced(policy: &PolicyName, key: &Key, token: FencingToken) -> Vec<u8> {
+    object(|json| {
+        json.put("policy", policy.as_str());
+        json.put("key", key.as_str());
+        json.put("fencingToken", token.get());
+        json.put("highest", token.get());
+    })
+}
+
+/// The data of the event `queued`.
+pub(super) fn queued(ahead: u32) -> Vec<u8> {
+    object(|json| json.put("position", u64::from(ahead) + 1))
+}
+
+/// The data of the events `renewed` and `uncertain`.
+pub(super) fn expiry(left: Duration, valid_until: Wall) -> Vec<u8> {
+    object(|json| put_expiry(json, left, valid_until))
+}
+
+/// The data of the event `lost`.
+pub(super) fn loss(reason: LossReason) -> Vec<u8> {
+    object(|json| {
+        json.put("reason", reason.as_str());
+        json.put("detail", loss_detail(reason));
+    })
 }
 
 /// Whole milliseconds, rounded down, so that the time that is left is never overstated.
@@ -21,302 +135,68 @@ pub(super) fn millis(time: Duration) -> u64 {
     u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
 }
 
-/// A granted lease as it is at `now`, for a caller whose request arrived at `asked`. Both instants belong to this
-/// caller: a replayed grant was waited for by another one.
-pub(super) fn grant(
-    granted: &LeaseInfo,
-    is_several: bool,
-    (asked, now): (Instant, Instant),
-) -> Vec<u8> {
-    let id = granted.lease_id.to_text();
-    let (mode, ttl_ms) = (granted.mode.as_str(), granted.ttl.as_millis());
-    let expires_in_ms = millis(granted.deadline.left(now));
-    let (valid_until, waited_ms) = (granted.valid_until, millis(now.saturating_since(asked)));
-    match &granted.grants[..] {
-        [one] if !is_several => json(&Grant {
-            lease_id: &id,
-            policy: granted.policy.as_str(),
-            key: one.key.as_str(),
-            fencing_token: one.token.get(),
-            mode,
-            ttl_ms,
-            expires_in_ms,
-            valid_until,
-            waited_ms,
-        }),
-        several => json(&GrantOfSeveral {
-            lease_id: &id,
-            policy: granted.policy.as_str(),
-            mode,
-            ttl_ms,
-            expires_in_ms,
-            valid_until,
-            waited_ms,
-            grants: several.iter().map(part).collect(),
-        }),
-    }
-}
-
-/// The state of a lease.
-pub(super) fn lease(info: &LeaseInfo, now: Instant) -> Vec<u8> {
-    let (one, grants) = match &info.grants[..] {
-        [one] => (Some(part(one)), None),
-        several => (None, Some(several.iter().map(part).collect())),
-    };
-    json(&Lease {
-        policy: info.policy.as_str(),
-        one,
-        state: state(info.is_uncertain),
-        owner: info.owner.as_str(),
-        mode: info.mode.as_str(),
-        renew: match info.renew {
-            Renew::Auto => "auto",
-            Renew::Manual => "manual",
-        },
-        ttl_ms: info.ttl.as_millis(),
-        expires_in_ms: millis(info.deadline.left(now)),
-        valid_until: info.valid_until,
-        granted_at: info.granted_at,
-        held_for_ms: millis(info.held_for),
-        grants,
-    })
-}
-
-/// The state of a key. The first holder's fields stand at the top, too.
-pub(super) fn key(policy: &str, key: &str, info: &KeyInfo, now: Wall) -> Vec<u8> {
-    let holders: Vec<Holder<'_>> = info.holders.iter().map(|info| holder(info, now)).collect();
-    json(&KeyState {
-        policy,
-        key,
-        held: !holders.is_empty(),
-        first: holders.first(),
-        waiters: info.waiters,
-        local: info.is_local,
-        confirmed: info.is_confirmed,
-        holders: &holders,
-    })
-}
-
-/// The work of a sidecar under a policy.
-pub(super) fn overview(view: &PolicyView) -> Vec<u8> {
-    let leases = view.leases.iter().map(|lease| Row {
-        key: lease.key.as_str(),
-        owner: lease.owner.as_str(),
-        mode: lease.mode.as_str(),
-        state: state(lease.is_uncertain),
-        fencing_token: lease.token.get(),
-        held_for_ms: millis(lease.held_for),
-        expires_in_ms: millis(lease.expires_in),
-    });
-    let holds = view.keys.iter().map(|key| Hold {
-        key: key.key.as_str(),
-        held: key.is_held,
-        leases: key.leases,
-        waiters: key.waiters,
-    });
-    json(&Overview {
-        policy: view.name.as_str(),
-        backend: view.backend,
-        leases: leases.collect(),
-        lease_count: view.lease_count,
-        holds: holds.collect(),
-        hold_count: view.key_count,
-        waiters: view.waiter_count,
-    })
-}
-
-/// The data of the event `queued`.
-pub(super) fn queued(ahead: u32) -> Vec<u8> {
-    json(&Queued {
-        position: u64::from(ahead) + 1,
-    })
-}
-
-/// The data of the events `renewed` and `uncertain`.
-pub(super) fn extent(left: Duration, valid_until: Wall) -> Vec<u8> {
-    json(&Extent {
-        expires_in_ms: millis(left),
-        valid_until,
-    })
-}
-
-/// The data of the event `lost`.
-pub(super) fn loss(reason: pawl_lock::LossReason) -> Vec<u8> {
-    json(&Loss {
-        reason: reason.as_str(),
-        detail: loss_detail(reason),
-    })
-}
-
-/// The answer of a fence that accepted a token.
-pub(super) fn fenced(policy: &str, key: &str, token: FencingToken) -> Vec<u8> {
-    json(&Fenced {
-        policy,
-        key,
-        fencing_token: token.get(),
-        highest: token.get(),
-    })
-}
-
 const fn state(is_uncertain: bool) -> &'static str {
     if is_uncertain { "uncertain" } else { "held" }
 }
 
-fn part(grant: &KeyGrant) -> Part<'_> {
-    Part {
-        key: grant.key.as_str(),
-        fencing_token: grant.token.get(),
+fn put_key(json: &mut Object, grant: &KeyGrant) {
+    json.put("key", grant.key.as_str());
+    json.put("fencingToken", grant.token.get());
+}
+
+fn put_expiry(json: &mut Object, left: Duration, valid_until: Wall) {
+    json.put("expiresInMs", millis(left));
+    json.put("validUntil", valid_until);
+}
+
+/// An object that is being written, with its members in the order of the calls. Their names need no escapes.
+struct Object(Vec<u8>);
+
+fn object(fill: impl FnOnce(&mut Object)) -> Vec<u8> {
+    let mut json = Object(Vec::with_capacity(320));
+    json.nest(*b"{}", fill);
+    json.0
+}
+
+impl Object {
+    fn put(&mut self, name: &'static str, value: impl Serialize) {
+        self.name(name);
+        serde_json::to_writer(&mut self.0, &value).expect("a vector takes every plain value");
     }
-}
 
-fn holder(info: &HolderInfo, now: Wall) -> Holder<'_> {
-    Holder {
-        owner: info.owner.as_str(),
-        mode: info.mode.as_str(),
-        fencing_token: info.token.map(FencingToken::get),
-        since: info.held_for.map(|held_for| now.minus(held_for)),
-        held_for_ms: info.held_for.map(millis),
-        expires_in_ms: info.expires_in.map(millis),
+    fn put_some(&mut self, name: &'static str, value: Option<impl Serialize>) {
+        if let Some(value) = value {
+            self.put(name, value);
+        }
     }
-}
 
-#[derive(Serialize)]
-#[serde(rename_all = "camelCase")]
-struct Grant<'a> {
-    lease_id: &'a str,
-    policy: &'a str,
-    key: &'a str,
-    fencing_token: u64,
-    mode: &'static str,
-    ttl_ms: u32,
-    expires_in_ms: u64,
-    valid_until: Wall,
-    waited_ms: u64,
-}
+    /// A list with an object for each item.
+    fn put_list<T>(&mut self, name: &'static str, items: &[T], fill: impl Fn(&mut Self, &T)) {
+        self.name(name);
+        self.nest(*b"[]", |json| {
+            for item in items {
+                json.separate();
+                json.nest(*b"{}", |json| fill(json, item));
+            }
+        });
+    }
 
-#[derive(Serialize)]
-#[serde(rename_all = "camelCase")]
-struct GrantOfSeveral<'a> {
-    lease_id: &'a str,
-    policy: &'a str,
-    mode: &'static str,
-    ttl_ms: u32,
-    expires_in_ms: u64,
-    valid_until: Wall,
-    waited_ms: u64,
-    grants: Vec<Part<'a>>,
-}
+    fn nest(&mut self, [open, close]: [u8; 2], fill: impl FnOnce(&mut Self)) {
+        self.0.push(open);
+        fill(self);
+        self.0.push(close);
+    }
 
-#[derive(Serialize)]
-#[serde(rename_all = "camelCase")]
-struct Part<'a> {
-    key: &'a str,
-    fencing_token: u64,
-}
+    fn name(&mut self, name: &str) {
+        self.separate();
+        self.0.push(b'"');
+        self.0.extend_from_slice(name.as_bytes());
+        self.0.extend_from_slice(b"\":");
+    }
 
-#[derive(Serialize)]
-#[serde(rename_all = "camelCase")]
-struct Lease<'a> {
-    policy: &'a str,
-    #[serde(flatten)]
-    one: Option<Part<'a>>,
-    state: &'static str,
-    owner: &'a str,
-    mode: &'static str,
-    renew: &'static str,
-    ttl_ms: u32,
-    expires_in_ms: u64,
-    valid_until: Wall,
-    granted_at: Wall,
-    held_for_ms: u64,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    grants: Option<Vec<Part<'a>>>,
-}
-
-#[derive(Serialize)]
-#[serde(rename_all = "camelCase")]
-struct KeyState<'a> {
-    policy: &'a str,
-    key: &'a str,
-    held: bool,
-    #[serde(flatten)]
-    first: Option<&'a Holder<'a>>,
-    waiters: u32,
-    local: bool,
-    confirmed: bool,
-    holders: &'a [Holder<'a>],
-}
-
-#[derive(Serialize)]
-#[serde(rename_all = "camelCase")]
-struct Holder<'a> {
-    owner: &'a str,
-    mode: &'static str,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    fencing_token: Option<u64>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    since: Option<Wall>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    held_for_ms: Option<u64>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    expires_in_ms: Option<u64>,
-}
-
-#[derive(Serialize)]
-#[serde(rename_all = "camelCase")]
-struct Overview<'a> {
-    policy: &'a str,
-    backend: &'static str,
-    leases: Vec<Row<'a>>,
-    lease_count: u64,
-    holds: Vec<Hold<'a>>,
-    hold_count: u64,
-    waiters: u64,
-}
-
-#[derive(Serialize)]
-#[serde(rename_all = "camelCase")]
-struct Row<'a> {
-    key: &'a str,
-    owner: &'a str,
-    mode: &'static str,
-    state: &'static str,
-    fencing_token: u64,
-    held_for_ms: u64,
-    expires_in_ms: u64,
-}
-
-#[derive(Serialize)]
-struct Hold<'a> {
-    key: &'a str,
-    held: bool,
-    leases: u32,
-    waiters: u32,
-}
-
-#[derive(Serialize)]
-struct Queued {
-    position: u64,
-}
-
-#[derive(Serialize)]
-#[serde(rename_all = "camelCase")]
-struct Extent {
-    expires_in_ms: u64,
-    valid_until: Wall,
-}
-
-#[derive(Serialize)]
-struct Loss {
-    reason: &'static str,
-    detail: &'static str,
-}
-
-#[derive(Serialize)]
-#[serde(rename_all = "camelCase")]
-struct Fenced<'a> {
-    policy: &'a str,
-    key: &'a str,
-    fencing_token: u64,
-    highest: u64,
+    fn separate(&mut self) {
+        if !matches!(self.0.last(), Some(b'{' | b'[')) {
+            self.0.push(b',');
+        }
+    }
 }

@@ -89,6 +89,11 @@ impl IdleSet {
         }
     }
 
+    /// Whether [`IdleSet::close`] was called.
+    pub(crate) fn is_closed(&self) -> bool {
+        self.is_closed.get()
+    }
+
     /// Ends all connections, and every later one at once.
     pub(crate) fn close(&self) {
         self.is_closed.set(true);

@@ -1,7 +1,7 @@
 //! `Idempotency-Key`: the same key and request again has the same outcome.
 //!
 //! * While the first request is under way, a second joins it. The work goes on as long as one of its callers is there.
-//! * Successes are remembered: [`MAX_OUTCOMES`] of them, each for [`MAX_AGE`]. The front doors answer a replay with the
+//! * Successes are remembered: [`MAX_OUTCOMES`] of them, each for [`MAX_AGE`]. The verbs answer a replay with the
 //!   lease as it is then, so that no lease is said to live longer than it does (law 3).
 //! * Failures are not remembered, because asking again may succeed: nothing was applied, or it is being compensated. They
 //!   push out no success. The same goes for a request that all of its callers left.
@@ -9,7 +9,6 @@
 use std::{
     cell::RefCell,
     collections::{BTreeMap, HashMap},
-    fmt,
     rc::{Rc, Weak},
     time::Duration,
 };
@@ -19,7 +18,7 @@ use pawl_kit::clock::Clock;
 use pawl_lock::Instant;
 use sha2::{Digest, Sha256};
 
-use super::Failure;
+use super::{error::ApiError, request::Request};
 
 /// The most outcomes that are remembered. Requests that are under way are bounded by the connections.
 const MAX_OUTCOMES: usize = 10_000;
@@ -30,42 +29,47 @@ const MAX_KEY: usize = 128;
 
 /// A request's Idempotency-Key, and a hash of everything else that makes it this request.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) struct RequestKey<'a> {
+pub(super) struct RequestKey<'a> {
     key: &'a str,
     fingerprint: [u8; 32],
 }
 
 impl<'a> RequestKey<'a> {
-    /// The key of a request. The parts of `head` and `body` are hashed as one text, so the caller must separate the parts of
-    /// `head`. Otherwise two different requests could have the same hash.
-    ///
-    /// # Errors
-    /// [`Failure::InvalidKey`] if the key is not 1 to 128 bytes of printable ASCII.
-    pub(crate) fn try_new(key: &'a [u8], head: &[&[u8]], body: &[u8]) -> Result<Self, Failure> {
-        let is_printable = key.iter().all(|byte| matches!(byte, b' '..=b'~'));
-        let key = match std::str::from_utf8(key) {
-            Ok(key) if is_printable && (1..=MAX_KEY).contains(&key.len()) => key,
-            _ => return Err(Failure::InvalidKey),
+    /// The key of a request, if it has one.
+    pub(super) fn of(request: &Request<'a>) -> Result<Option<Self>, ApiError> {
+        let Some(key) = request.headers.idempotency_key else {
+            return Ok(None);
         };
         let mut hash = Sha256::new();
-        for part in head {
-            hash.update(part);
+        // None of these contains a line feed, so two different requests are never hashed as the same text.
+        for line in [request.method, request.path, request.query] {
+            hash.update(line);
+            hash.update("\n");
         }
-        hash.update(body);
-        Ok(Self {
-            key,
-            fingerprint: hash.finalize().into(),
-        })
+        hash.update(&request.body);
+        Self::try_new(key, hash.finalize().into()).map(Some)
+    }
+
+    fn try_new(key: &'a [u8], fingerprint: [u8; 32]) -> Result<Self, ApiError> {
+        let is_printable = key.iter().all(|byte| matches!(byte, b' '..=b'~'));
+        match str::from_utf8(key) {
+            Ok(key) if is_printable && (1..=MAX_KEY).contains(&key.len()) => {
+                Ok(Self { key, fingerprint })
+            }
+            _ => Err(ApiError::Parameter(
+                "the Idempotency-Key is not 1 to 128 printable ASCII characters",
+            )),
+        }
     }
 }
 
 /// The result of a request, for each of its callers: the outcome, and a guard that only the callers keep alive.
-type Done<T, G> = Result<(T, Option<Rc<G>>), Rc<Failure>>;
+pub(super) type Done<T, G> = Result<(T, Option<Rc<G>>), ApiError>;
 type Work<T, G> = LocalBoxFuture<'static, Done<T, G>>;
 
 /// A request with a key.
 #[derive(Debug)]
-pub(crate) enum Begun<T, G> {
+pub(super) enum Begun<T, G> {
     /// It is under way: begun now, or joined.
     Work(Shared<Work<T, G>>),
     /// It was done before. The guard is there while an earlier caller has not got its answer.
@@ -74,13 +78,13 @@ pub(crate) enum Begun<T, G> {
 
 /// All keys that are known.
 #[derive(Debug)]
-pub(crate) struct Replays<T, G> {
+pub(super) struct Replays<T, G> {
     clock: Clock,
-    state: RefCell<State<T, G>>,
+    table: RefCell<Table<T, G>>,
 }
 
 #[derive(Debug)]
-struct State<T, G> {
+struct Table<T, G> {
     entries: HashMap<Rc<str>, Entry<T, G>>,
     /// The outcomes that are remembered, oldest first: since when, and of which entry.
     done: BTreeMap<(Instant, u64), Rc<str>>,
@@ -94,6 +98,7 @@ struct Entry<T, G> {
     phase: Phase<T, G>,
 }
 
+#[derive(Debug)]
 enum Phase<T, G> {
     UnderWay(WeakShared<Work<T, G>>),
     /// Since this instant.
@@ -102,7 +107,7 @@ enum Phase<T, G> {
 
 /// One entry, as its request knows it.
 #[derive(Debug)]
-pub(crate) struct Ticket<T, G> {
+pub(super) struct Ticket<T, G> {
     replays: Weak<Replays<T, G>>,
     key: Rc<str>,
     number: u64,
@@ -113,10 +118,10 @@ struct UnderWay<T, G>(Option<Ticket<T, G>>);
 
 impl<T: Clone + 'static, G: 'static> Replays<T, G> {
     /// Knows no key.
-    pub(crate) fn new(clock: Clock) -> Rc<Self> {
+    pub(super) fn new(clock: Clock) -> Rc<Self> {
         Rc::new(Self {
             clock,
-            state: RefCell::new(State {
+            table: RefCell::new(Table {
                 entries: HashMap::new(),
                 done: BTreeMap::new(),
                 next: 0,
@@ -127,19 +132,19 @@ impl<T: Clone + 'static, G: 'static> Replays<T, G> {
     /// Begins a request, joins it, or finds its outcome.
     ///
     /// # Errors
-    /// [`Failure::Mismatch`] if the key belongs to another request.
-    pub(crate) fn begin<W>(
+    /// [`ApiError::Mismatch`] if the key belongs to another request.
+    pub(super) fn begin<W>(
         self: &Rc<Self>,
         request: &RequestKey<'_>,
         start: impl FnOnce(Ticket<T, G>) -> W,
-    ) -> Result<Begun<T, G>, Failure>
+    ) -> Result<Begun<T, G>, ApiError>
     where
-        W: Future<Output = Result<(T, Option<Rc<G>>), Failure>> + 'static,
+        W: Future<Output = Done<T, G>> + 'static,
     {
         let now = self.clock.now();
-        let mut state = self.state.borrow_mut();
-        state.expire(now);
-        if let Some(entry) = state.entries.get(request.key) {
+        let mut table = self.table.borrow_mut();
+        table.expire(now);
+        if let Some(entry) = table.entries.get(request.key) {
             let begun = match &entry.phase {
                 Phase::UnderWay(work) => work.upgrade().map(Begun::Work),
                 Phase::Done(_, outcome, guard) => {
@@ -148,15 +153,15 @@ impl<T: Clone + 'static, G: 'static> Replays<T, G> {
             };
             match begun {
                 Some(_) if entry.fingerprint != request.fingerprint => {
-                    return Err(Failure::Mismatch);
+                    return Err(ApiError::Mismatch);
                 }
                 Some(begun) => return Ok(begun),
                 None => {}
             }
         }
         let key: Rc<str> = request.key.into();
-        let number = state.next;
-        state.next += 1;
+        let number = table.next;
+        table.next += 1;
         let ticket = || Ticket {
             replays: Rc::downgrade(self),
             key: Rc::clone(&key),
@@ -164,7 +169,7 @@ impl<T: Clone + 'static, G: 'static> Replays<T, G> {
         };
         let (work, mut under_way) = (start(ticket()), UnderWay(Some(ticket())));
         let work = async move {
-            let done = work.await.map_err(Rc::new);
+            let done = work.await;
             if let Some(ticket) = under_way.0.take() {
                 ticket.finish(&done);
             }
@@ -177,13 +182,13 @@ impl<T: Clone + 'static, G: 'static> Replays<T, G> {
                 fingerprint: request.fingerprint,
                 phase: Phase::UnderWay(weak),
             };
-            state.entries.insert(key, entry);
+            table.entries.insert(key, entry);
         }
         Ok(Begun::Work(work))
     }
 }
 
-impl<T, G> State<T, G> {
+impl<T, G> Table<T, G> {
     /// Forgets outcomes that are too old, and the oldest if there are too many.
     fn expire(&mut self, now: Instant) {
         while let Some(((at, _), _)) = self.done.first_key_value() {
@@ -207,14 +212,14 @@ impl<T: Clone, G> Ticket<T, G> {
             return;
         };
         let now = replays.clock.now();
-        let mut state = replays.state.borrow_mut();
-        if let Some(entry) = state.entries.get_mut(&self.key)
+        let mut table = replays.table.borrow_mut();
+        if let Some(entry) = table.entries.get_mut(&self.key)
             && entry.number == self.number
         {
             let guard = guard.as_ref().map(Rc::downgrade).unwrap_or_default();
             entry.phase = Phase::Done(now, outcome.clone(), guard);
-            state.done.insert((now, self.number), Rc::clone(&self.key));
-            state.expire(now);
+            table.done.insert((now, self.number), Rc::clone(&self.key));
+            table.expire(now);
         }
     }
 }
@@ -225,15 +230,15 @@ impl<T, G> Ticket<T, G> {
         let Some(replays) = self.replays.upgrade() else {
             return;
         };
-        let mut state = replays.state.borrow_mut();
-        let entry = state.entries.get(&self.key);
+        let mut table = replays.table.borrow_mut();
+        let entry = table.entries.get(&self.key);
         if entry.is_some_and(|entry| entry.number == self.number)
             && let Some(Entry {
                 phase: Phase::Done(at, ..),
                 ..
-            }) = state.entries.remove(&self.key)
+            }) = table.entries.remove(&self.key)
         {
-            state.done.remove(&(at, self.number));
+            table.done.remove(&(at, self.number));
         }
     }
 }
@@ -242,15 +247,6 @@ impl<T, G> Drop for UnderWay<T, G> {
     fn drop(&mut self) {
         if let Some(ticket) = &self.0 {
             ticket.forget();
-        }
-    }
-}
-
-impl<T: fmt::Debug, G> fmt::Debug for Phase<T, G> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::UnderWay(_) => f.write_str("UnderWay"),
-            Self::Done(at, outcome, _) => f.debug_tuple("Done").field(at).field(outcome).finish(),
         }
     }
 }

@@ -3,7 +3,6 @@ use futures::future::{Ready, pending, ready};
 use super::*;
 
 type Numbers = Replays<u32, ()>;
-type Answer = Result<(u32, Option<Rc<()>>), Failure>;
 
 fn replays() -> (Rc<Numbers>, pawl_kit::clock::ClockHand) {
     let (clock, hand) = Clock::manual();
@@ -12,25 +11,25 @@ fn replays() -> (Rc<Numbers>, pawl_kit::clock::ClockHand) {
 
 /// The request with this key and body.
 fn request<'a>(key: &'a str, body: &str) -> RequestKey<'a> {
-    RequestKey::try_new(key.as_bytes(), &[], body.as_bytes()).unwrap()
+    RequestKey::try_new(key.as_bytes(), Sha256::digest(body).into()).unwrap()
 }
 
-fn work(begun: Result<Begun<u32, ()>, Failure>) -> Shared<Work<u32, ()>> {
+fn work(begun: Result<Begun<u32, ()>, ApiError>) -> Shared<Work<u32, ()>> {
     match begun {
         Ok(Begun::Work(work)) => work,
         other => unreachable!("{other:?}"),
     }
 }
 
-fn seven(_: Ticket<u32, ()>) -> Ready<Answer> {
+fn seven(_: Ticket<u32, ()>) -> Ready<Done<u32, ()>> {
     ready(Ok((7, None)))
 }
 
-fn failure(_: Ticket<u32, ()>) -> Ready<Answer> {
-    ready(Err(Failure::NoToken))
+fn failure(_: Ticket<u32, ()>) -> Ready<Done<u32, ()>> {
+    ready(Err(ApiError::NoToken))
 }
 
-fn never(_: Ticket<u32, ()>) -> futures::future::Pending<Answer> {
+fn never(_: Ticket<u32, ()>) -> futures::future::Pending<Done<u32, ()>> {
     pending()
 }
 
@@ -42,7 +41,7 @@ fn a_success_is_replayed_for_the_same_request_alone() {
     let again = replays.begin(&request("a", "1"), never);
     assert!(matches!(again, Ok(Begun::Done(7, None))));
     let other = replays.begin(&request("a", "2"), never);
-    assert!(matches!(other, Err(Failure::Mismatch)));
+    assert!(matches!(other, Err(ApiError::Mismatch)));
 }
 
 #[test]
@@ -79,7 +78,7 @@ fn a_second_caller_joins_and_goes_on_when_the_first_leaves() {
     let mut second = work(replays.begin(&request("a", "1"), never));
     assert!(matches!(
         replays.begin(&request("a", "2"), never),
-        Err(Failure::Mismatch)
+        Err(ApiError::Mismatch)
     ));
     assert!((&mut second).now_or_never().is_none());
     drop(first);
@@ -101,7 +100,7 @@ fn memory_is_bounded_in_number_and_age() {
     for n in 0..2 * MAX_OUTCOMES {
         work(replays.begin(&request(&n.to_string(), "1"), seven)).now_or_never();
     }
-    let state = replays.state.borrow();
+    let state = replays.table.borrow();
     let sizes = (state.entries.len(), state.done.len());
     assert_eq!(sizes, (MAX_OUTCOMES, MAX_OUTCOMES));
     drop(state);
@@ -111,7 +110,7 @@ fn memory_is_bounded_in_number_and_age() {
         replays.begin(&request(&last, "1"), seven),
         Ok(Begun::Work(_))
     ));
-    assert_eq!(replays.state.borrow().entries.len(), 0);
+    assert_eq!(replays.table.borrow().entries.len(), 0);
 }
 
 #[test]
@@ -123,7 +122,7 @@ fn failures_and_abandoned_requests_push_out_no_success() {
         work(replays.begin(&request(&key, "1"), failure)).now_or_never();
         drop(work(replays.begin(&request(&key, "2"), never)));
     }
-    assert_eq!(replays.state.borrow().entries.len(), 1);
+    assert_eq!(replays.table.borrow().entries.len(), 1);
     hand.advance(MAX_AGE);
     let again = replays.begin(&request("first", "1"), never);
     assert!(matches!(again, Ok(Begun::Done(7, None))));
@@ -149,9 +148,9 @@ fn an_outcome_is_remembered_from_when_it_was_there() {
 
 #[test]
 fn keys_are_short_and_printable() {
-    assert!(RequestKey::try_new(b"a b~", &[], b"").is_ok());
+    assert!(RequestKey::try_new(b"a b~", [0; 32]).is_ok());
     for wrong in [&b""[..], b"\xc3\xa4", b"a\tb", &[b'x'; 129]] {
-        let refused = RequestKey::try_new(wrong, &[], b"");
-        assert!(matches!(refused, Err(Failure::InvalidKey)));
+        let refused = RequestKey::try_new(wrong, [0; 32]);
+        assert!(matches!(refused, Err(ApiError::Parameter(_))));
     }
 }

@@ -1,0 +1,232 @@
+//! The body of a request: a small JSON object, parsed strictly and once. An error names the wrong field and a valid value.
+
+use std::{fmt, time::Duration};
+
+use pawl_crds::ApiDuration;
+use pawl_lock::{
+    FencingToken, Key, Owner,
+    lease::{Mode, Renew},
+};
+use serde::de::{Deserializer, MapAccess, Visitor};
+use serde_json::Value;
+
+use super::route::Verb;
+use crate::engine::Options;
+
+/// The fields of all verbs. A body has only those of its own verb.
+#[derive(PartialEq, Eq, Debug, Default)]
+pub struct Body {
+    /// `ttl`, `wait`, `owner`, `mode`, `renew` and `maxHold`.
+    pub options: Options,
+    /// `bind`: whether the lease ends with the caller's process.
+    pub is_bound: bool,
+    /// `keys`.
+    pub keys: Option<Vec<Key>>,
+    /// `fencingToken`.
+    pub fencing_token: Option<FencingToken>,
+}
+
+/// The problem with a body.
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+pub enum BodyError {
+    /// It is not declared as JSON in UTF-8.
+    #[error("the body's Content-Type is not application/json")]
+    MediaType,
+    /// It is not JSON.
+    #[error("{0}")]
+    NotJson(String),
+    /// It is JSON, but not an object.
+    #[error("the body is not a JSON object; write for example {{}}")]
+    NotAnObject,
+    /// It has a field, and its verb has none.
+    #[error("this call takes no body")]
+    Unexpected,
+    /// It has a field that is not one of its verb.
+    #[error("{0:?} is not known; known are {known}", known = .1.fields().join(", "))]
+    Unknown(String, Verb),
+    /// It has a field twice.
+    #[error("{0:?} is given twice")]
+    Duplicate(&'static str),
+    /// A field, and the problem with it as the rest of a sentence.
+    #[error("{0} {1}; write for example {example}", example = example(.0))]
+    Invalid(&'static str, String),
+}
+
+impl Body {
+    /// Parses the body of a verb. An empty one has no fields, and a field that is `null` counts as absent, because many clients
+    /// send `{}` with every request, and `null` for what is not set.
+    ///
+    /// # Errors
+    /// [`BodyError`] for the first fault.
+    pub fn parse(content_type: Option<&[u8]>, bytes: &[u8], verb: Verb) -> Result<Self, BodyError> {
+        let mut body = Self::default();
+        if bytes.is_empty() {
+            return Ok(body);
+        } else if !content_type.is_some_and(is_json) {
+            return Err(BodyError::MediaType);
+        }
+        let members = members(bytes)?;
+        for (at, (name, value)) in members.iter().enumerate() {
+            let field = match verb.fields().iter().find(|field| *field == name) {
+                Some(field) => *field,
+                None if verb.fields().is_empty() => return Err(BodyError::Unexpected),
+                None => return Err(BodyError::Unknown(name.chars().take(64).collect(), verb)),
+            };
+            if members[..at].iter().any(|(earlier, _)| earlier == name) {
+                return Err(BodyError::Duplicate(field));
+            }
+            if !value.is_null() {
+                body.set(field, value)
+                    .map_err(|problem| BodyError::Invalid(field, problem))?;
+            }
+        }
+        Ok(body)
+    }
+
+    fn set(&mut self, field: &str, value: &Value) -> Result<(), String> {
+        let options = &mut self.options;
+        match field {
+            "ttl" => options.ttl = Some(duration(value)?),
+            "wait" => options.wait = Some(duration(value)?),
+            "maxHold" => options.max_hold = Some(duration(value)?),
+            "owner" => options.owner = Some(Owner::try_new(text(value)?).map_err(refused)?),
+            "mode" => {
+                options.mode = word(
+                    value,
+                    &[("exclusive", Mode::Exclusive), ("shared", Mode::Shared)],
+                )?;
+            }
+            "renew" => {
+                options.renew = Some(word(
+                    value,
+                    &[("auto", Renew::Auto), ("manual", Renew::Manual)],
+                )?);
+            }
+            "bind" => self.is_bound = word(value, &[("process", true)])?,
+            "keys" => self.keys = Some(keys(value)?),
+            "fencingToken" => self.fencing_token = Some(token(value)?),
+            _ => unreachable!("each field of a verb is read here"),
+        }
+        Ok(())
+    }
+}
+
+impl BodyError {
+    pub(super) fn missing(field: &'static str) -> Self {
+        Self::Invalid(field, "is missing".to_owned())
+    }
+}
+
+/// A valid value of a field.
+fn example(field: &str) -> &'static str {
+    match field {
+        "wait" => r#""5s""#,
+        "maxHold" => r#""1m""#,
+        "owner" => r#""orders-7""#,
+        "mode" => r#""shared""#,
+        "renew" => r#""auto""#,
+        "bind" => r#""process""#,
+        "keys" => r#"["account/1","account/2"]"#,
+        "fencingToken" => r#"{"fencingToken":42}"#,
+        _ => r#""10s""#,
+    }
+}
+
+fn is_json(content_type: &[u8]) -> bool {
+    let content_type = content_type.to_ascii_lowercase();
+    let mut parts = content_type
+        .split(|byte| *byte == b';')
+        .map(<[u8]>::trim_ascii);
+    let is_utf8 = |parameter: &[u8]| {
+        matches!(
+            parameter.strip_prefix(b"charset="),
+            None | Some(b"utf-8" | b"\"utf-8\"")
+        )
+    };
+    parts.next() == Some(b"application/json") && parts.all(is_utf8)
+}
+
+/// The members of an object as they were written. A [`Value`] would hide a name that stands twice.
+fn members(bytes: &[u8]) -> Result<Vec<(String, Value)>, BodyError> {
+    struct Members;
+
+    impl<'de> Visitor<'de> for Members {
+        type Value = Vec<(String, Value)>;
+
+        fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+            f.write_str("an object")
+        }
+
+        fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Self::Value, A::Error> {
+            std::iter::from_fn(|| map.next_entry().transpose()).collect()
+        }
+    }
+
+    let mut json = serde_json::Deserializer::from_slice(bytes);
+    let members = json
+        .deserialize_map(Members)
+        .and_then(|members| json.end().map(|()| members));
+    members.map_err(|_| match serde_json::from_slice::<Value>(bytes) {
+        Ok(_) => BodyError::NotAnObject,
+        Err(error) => BodyError::NotJson(error.to_string()),
+    })
+}
+
+fn text(value: &Value) -> Result<&str, String> {
+    value.as_str().ok_or_else(|| mistyped(value, "a text"))
+}
+
+fn duration(value: &Value) -> Result<Duration, String> {
+    let duration: ApiDuration = text(value)?.parse().map_err(refused)?;
+    Ok(duration.as_std())
+}
+
+fn word<T: Copy>(value: &Value, words: &[(&str, T)]) -> Result<T, String> {
+    let text = text(value)?;
+    let found = words.iter().find(|(word, _)| *word == text);
+    found.map(|(_, meaning)| *meaning).ok_or_else(|| {
+        let words: Vec<&str> = words.iter().map(|(word, _)| *word).collect();
+        format!("is none of {}", words.join(", "))
+    })
+}
+
+fn keys(value: &Value) -> Result<Vec<Key>, String> {
+    let list = value.as_array().ok_or_else(|| mistyped(value, "a list"))?;
+    list.iter()
+        .map(|key| Key::try_new(text(key)?).map_err(refused))
+        .collect()
+}
+
+/// Reads a token, also as `7.0` or `1e3`, because some languages have no other numbers.
+#[expect(
+    clippy::cast_possible_truncation,
+    clippy::cast_sign_loss,
+    reason = "tokens are exact as doubles, and the cast saturates to numbers that are no tokens"
+)]
+fn token(value: &Value) -> Result<FencingToken, String> {
+    let number = value.as_f64().ok_or_else(|| mistyped(value, "a number"))?;
+    let token = FencingToken::try_new(number as u64).ok();
+    token.filter(|_| number.fract() == 0.0).ok_or_else(|| {
+        let (least, most) = (FencingToken::MIN.get(), FencingToken::MAX.get());
+        format!("is not a whole number from {least} to {most}")
+    })
+}
+
+fn refused(why: impl fmt::Display) -> String {
+    format!("is refused: {why}")
+}
+
+fn mistyped(value: &Value, expected: &str) -> String {
+    let found = match value {
+        Value::Null => "null",
+        Value::Bool(_) => "a boolean",
+        Value::Number(_) => "a number",
+        Value::String(_) => "a text",
+        Value::Array(_) => "a list",
+        Value::Object(_) => "nested",
+    };
+    format!("is {found} and not {expected}")
+}
+
+#[cfg(test)]
+mod tests;
