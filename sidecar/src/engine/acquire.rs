@@ -1,32 +1,76 @@
 //! Acquires: from the request to the slot, and to the refusal or the caller's leaving. [`super::grant`] has the rest.
 
-use std::rc::Rc;
+use std::{rc::Rc, task::Waker, time::Duration};
 
 use pawl_lock::{
-    Instant,
+    Instant, Ttl,
     slot::{Event, Refusal, WaiterId},
 };
 
 use super::{
-    Ask, EngineError, Keys, Limit,
-    acquisitions::{Acquisition, Progress, Several},
-    arena::Id,
+    Engine, EngineError, Keys, LeaseInfo, Limit, Options, Policy, SlotId, WaiterHandle,
+    options::{check_ttl, within},
     service::Service,
-    state::State,
+    state::EngineState,
+    waiters::{Progress, Several, Waiter},
 };
 
-impl State {
-    /// Begins an acquire. Afterwards [`super::acquisitions::Acquisitions::take_outcome`] has the answer, if no server had
+impl Engine {
+    /// Requests a lease over one key or several, all or none. Validates the request and queues it. If no server has to
+    /// be asked, the first poll of [`WaiterHandle`] returns the answer.
+    ///
+    /// # Errors
+    /// All errors that need no waiting: [`EngineError::Invalid`], [`EngineError::KeyNotAllowed`],
+    /// [`EngineError::Limit`], [`EngineError::PolicyRefused`], [`EngineError::PolicyDraining`],
+    /// [`EngineError::Draining`], and [`EngineError::UnknownPolicy`] if the policy was removed since it was found.
+    pub fn begin(
+        &self,
+        policy: &Rc<Policy>,
+        keys: impl Into<Keys>,
+        options: Options,
+    ) -> Result<WaiterHandle, EngineError> {
+        let now = self.clock().now();
+        let mut state = self.state();
+        let service = state.serving(policy)?;
+        let begun = state.begin(now, Rc::clone(&service), keys.into(), options);
+        let id = begun.inspect_err(|error| service.metrics.refused(error.category()))?;
+        Ok(WaiterHandle::new(self.clone(), id))
+    }
+
+    /// [`Engine::begin`], awaited. Cancel safe: dropping it gives up the place, or releases a grant that raced.
+    ///
+    /// # Errors
+    /// Those of [`Engine::begin`] and of [`WaiterHandle`].
+    pub async fn acquire(
+        &self,
+        policy: &Rc<Policy>,
+        keys: impl Into<Keys>,
+        options: Options,
+    ) -> Result<LeaseInfo, EngineError> {
+        self.begin(policy, keys, options)?.await
+    }
+}
+
+impl EngineState {
+    /// Begins an acquire. Afterwards [`super::waiters::Waiters::take_outcome`] has the answer, if no server had
     /// to be asked.
-    pub(super) fn begin(
+    fn begin(
         &mut self,
         now: Instant,
         service: Rc<Service>,
         keys: Keys,
-        ask: Ask,
+        options: Options,
     ) -> Result<WaiterId, EngineError> {
         let settings = service.settings();
-        let checked = ask.check(&settings, service.backend.profile.min_ttl)?;
+        let ttl = options
+            .ttl
+            .map_or(Ok(settings.ttl), |ttl| check_ttl(ttl, &service))?;
+        let wait = options.wait.unwrap_or(settings.wait);
+        let wait = within("wait", wait, Duration::ZERO, settings.max_wait)?;
+        let max_hold = match options.max_hold {
+            Some(cap) => within("maxHold", cap, Ttl::MIN.as_duration(), settings.max_hold)?,
+            None => settings.max_hold,
+        };
         let (key, rest) = keys.in_reverse()?;
         for key in std::iter::once(&key).chain(&rest) {
             settings.admit(key)?;
@@ -39,22 +83,22 @@ impl State {
                 rest,
             })
         });
-        let waiter = self.acquisitions.next_waiter();
-        let id = self.acquisitions.insert(Acquisition {
+        let queued_as = self.waiters.next_waiter();
+        let id = self.waiters.insert(Waiter {
             service,
-            owner: ask.owner.unwrap_or_else(|| self.identity.clone()),
-            mode: ask.mode,
-            renew: checked.renew,
-            attached: ask.attached,
-            ttl: checked.ttl,
+            owner: options.owner.unwrap_or_else(|| self.identity.clone()),
+            mode: options.mode,
+            renew: options.renew.unwrap_or(settings.renew),
+            attached: options.attached,
+            ttl,
             started: now,
-            wait_until: now.saturating_add(checked.wait),
-            max_hold: checked.max_hold,
+            wait_until: now.saturating_add(wait),
+            max_hold,
             at,
-            waiter,
+            queued_as,
             queued: None,
             several,
-            progress: Progress::Waiting(None),
+            progress: Progress::Waiting(Waker::noop().clone()),
         });
         self.ask_slot(id);
         self.settle(now);
@@ -63,7 +107,7 @@ impl State {
 
     fn check_limits(&self, service: &Service) -> Result<(), EngineError> {
         let max_waiters = service.settings.borrow().max_waiters as usize;
-        let (waiters, leases) = (self.acquisitions.len(), self.leases.len());
+        let (waiters, leases) = (self.waiters.len(), self.leases.len());
         for (limit, used, max) in [
             (Limit::MaxWaiters, service.waiters.get(), max_waiters),
             (Limit::Waiters, waiters, self.limits.waiters),
@@ -76,75 +120,66 @@ impl State {
         Ok(())
     }
 
-    /// Gives an acquisition to the slot that it is at.
+    /// Gives a waiter to the slot that it is at.
     pub(super) fn ask_slot(&mut self, id: WaiterId) {
-        if let Some(acquisition) = self.acquisitions.get_mut(id) {
-            let slot = acquisition.at;
-            acquisition.queued = self.slots.enter(slot);
+        if let Some(waiter) = self.waiters.get_mut(id) {
+            let slot = waiter.at;
+            waiter.queued = self.slots.enter(slot);
             let entry = self.slots.get(slot);
             let may_retain = entry.is_some_and(|at| at.service.retention.borrow_mut().admits());
-            let request = acquisition.request(may_retain);
-            self.slots.push(slot, Event::Acquire(request));
+            self.slots
+                .push(slot, Event::Acquire(waiter.for_slot(may_retain)));
         }
     }
 
     /// A slot refused a waiter.
-    pub(super) fn refused(&mut self, slot: Id, waiter: WaiterId, refusal: Refusal) {
-        let id = self.acquisitions.answered(waiter);
-        let Some(acquisition) = self.acquisitions.get_mut(id) else {
+    pub(super) fn refused(&mut self, slot: SlotId, queued_as: WaiterId, refusal: Refusal) {
+        let id = self.waiters.answered(queued_as);
+        let queued = self
+            .waiters
+            .get_mut(id)
+            .and_then(|waiter| waiter.queued.take());
+        let (Some(queued), Some(entry)) = (queued, self.slots.get(slot)) else {
             return;
         };
-        let Some(queued) = acquisition.queued.take() else {
-            return;
-        };
-        let service = Rc::clone(&acquisition.service);
         let error = match refusal {
-            Refusal::Held { holder, retry_in } => {
-                let Some(key) = self.slots.get(slot).map(|entry| entry.key.clone()) else {
-                    return;
-                };
-                EngineError::Held {
-                    key,
-                    holder,
-                    retry_after: retry_in,
-                }
-            }
-            Refusal::Backend(error) => EngineError::Backend {
-                retry_after: service.retry_after(&error),
-                error,
+            Refusal::Held { holder, retry_in } => EngineError::Held {
+                key: entry.key.clone(),
+                holder,
+                retry_after: retry_in,
             },
-            Refusal::Draining(_) => self.draining(&service),
+            Refusal::Backend(error) => entry.service.failure(error),
+            Refusal::Draining(_) => self.draining(&entry.service),
         };
         self.slots.leave(slot, queued);
-        self.give_back_taken(id);
-        self.acquisitions.finish(id, Err(error));
+        self.fail(id, error);
     }
 
-    /// Ends an acquisition that waits, with an error.
+    /// Ends a waiter with an error.
     pub(super) fn fail(&mut self, id: WaiterId, error: EngineError) {
         self.stop_waiting(id);
         self.give_back_taken(id);
-        self.acquisitions.finish(id, Err(error));
+        self.waiters.finish(id, Err(error));
     }
 
     fn stop_waiting(&mut self, id: WaiterId) {
-        if let Some((slot, waiter, queued)) = self.acquisitions.stop_waiting(id) {
-            self.slots.push(slot, Event::Cancel(waiter));
+        if let Some((slot, queued_as, queued)) = self.waiters.stop_waiting(id) {
+            self.slots.push(slot, Event::Cancel(queued_as));
             self.slots.leave(slot, queued);
         }
     }
 
     /// Gives up the place of a caller that left, or the lease that it has not taken.
     pub(super) fn cancel(&mut self, now: Instant, id: WaiterId) {
-        if let Some(outcome) = self.acquisitions.take_outcome(id) {
+        if let Some(outcome) = self.waiters.take_outcome(id) {
             if let Ok(granted) = outcome {
                 self.give_up(now, &granted.lease_id);
             }
         } else {
             self.stop_waiting(id);
             self.give_back_taken(id);
-            if let Some(acquisition) = self.acquisitions.remove(id) {
-                acquisition.service.metrics.refused("cancelled");
+            if let Some(waiter) = self.waiters.remove(id) {
+                waiter.service.metrics.refused("cancelled");
             }
         }
         self.settle(now);
@@ -152,18 +187,18 @@ impl State {
 
     /// How many waiters are ahead; nothing for a try, which does not queue.
     pub(super) fn ahead(&self, id: WaiterId) -> Option<u32> {
-        let acquisition = self.acquisitions.get(id)?;
-        if acquisition.wait_until <= acquisition.started {
+        let waiter = self.waiters.get(id)?;
+        if waiter.wait_until <= waiter.started {
             return None;
         }
-        let entry = self.slots.get(acquisition.at)?;
-        entry.slot.ahead(acquisition.waiter)
+        let entry = self.slots.get(waiter.at)?;
+        entry.slot.ahead(waiter.queued_as)
     }
 
-    /// Ends every acquisition of a service, or all, with an error.
+    /// Ends every waiter of a service, or all, with an error.
     pub(super) fn fail_all(&mut self, of: Option<&Rc<Service>>, error: &EngineError) {
         // The newest first, so that no waiter is served because an older one left the queue.
-        for id in self.acquisitions.waiting(of) {
+        for id in self.waiters.waiting(of) {
             self.fail(id, error.clone());
         }
     }

@@ -5,13 +5,19 @@ use std::{
     collections::HashSet,
     future::Future,
     rc::{Rc, Weak},
-    task::Context,
+    task::{Context, Poll},
 };
 
-use futures::future::{Either, FutureExt, select};
-use pawl_lock::{Instant, slot::Event};
+use futures::{
+    StreamExt,
+    future::{Either, select},
+};
+use pawl_lock::{
+    Instant,
+    slot::{Event, Slot},
+};
 
-use super::{Engine, LeaseError, LeaseId, arena::Id, state::State};
+use super::{Engine, EngineError, LeaseId, SlotId, state::EngineState};
 
 /// A caller's connection: open for as long as this value lives.
 #[derive(Debug, Default)]
@@ -53,7 +59,7 @@ impl Engine {
         if lease.connections.is_empty()
             && !lease.is_known
             && state
-                .for_parts(id, |lease| Event::Orphaned { lease, since: now })
+                .for_keys(id, |lease| Event::Orphaned { lease, since: now })
                 .is_ok()
         {
             state.settle(now);
@@ -67,7 +73,7 @@ impl Engine {
         let mut state = self.state();
         let leases = state.leases.values();
         let orphans = leases.filter(|lease| !lease.has_living_owner());
-        let orphans: Vec<_> = orphans.flat_map(|lease| lease.parts.ids()).collect();
+        let orphans: Vec<_> = orphans.flat_map(|lease| lease.keys.ids()).collect();
         for (slot, lease) in orphans {
             state.slots.push(slot, Event::Orphaned { lease, since });
         }
@@ -77,12 +83,12 @@ impl Engine {
     /// Releases a lease as soon as `gone` is ready, unless the lease ends before. Until then its owner counts as alive.
     ///
     /// # Errors
-    /// [`LeaseError::Unknown`], [`LeaseError::Lost`], [`LeaseError::Released`].
+    /// [`EngineError::UnknownLease`], [`EngineError::Lost`], [`EngineError::Released`].
     pub fn release_when(
         &self,
         id: &LeaseId,
         gone: impl Future<Output = ()> + 'static,
-    ) -> Result<(), LeaseError> {
+    ) -> Result<(), EngineError> {
         let mut changes = self.subscribe(id)?;
         let id = *id;
         let bound = async move {
@@ -95,27 +101,30 @@ impl Engine {
         let state = &mut *self.state();
         let lease = state.leases.get_mut(&id)?;
         lease.is_bound = true;
-        state.slots.bind(&lease.parts);
-        state.calls.bind(bound.boxed_local());
+        state.slots.change(&lease.keys, Slot::bind);
+        state.bound.push(Box::pin(bound));
+        state.bell.engine.wake();
         Ok(())
     }
 }
 
-impl State {
+impl EngineState {
     /// The slots with a lease whose owner is known to live.
-    pub(super) fn slots_of_living_owners(&self) -> HashSet<Id> {
+    pub(super) fn slots_of_living_owners(&self) -> HashSet<SlotId> {
         let alive = self
             .leases
             .values()
             .filter(|lease| lease.has_living_owner());
-        let parts = alive.flat_map(|lease| lease.parts.as_slice());
-        parts.map(|part| part.slot).collect()
+        let keys = alive.flat_map(|lease| lease.keys.as_slice());
+        keys.map(|leased| leased.slot).collect()
     }
 
     /// Releases the leases whose processes ended.
     pub(super) fn release_bound(&mut self, cx: &mut Context<'_>, now: Instant) {
-        while let Some(id) = self.calls.poll_orphaned(cx) {
-            self.give_up(now, &id);
+        while let Poll::Ready(Some(orphan)) = self.bound.poll_next_unpin(cx) {
+            if let Some(id) = orphan {
+                self.give_up(now, &id);
+            }
         }
     }
 }

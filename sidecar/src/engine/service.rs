@@ -17,7 +17,7 @@ use pawl_lock::{
 use tokio::sync::Notify;
 
 use super::{
-    arena::Id,
+    EngineError, SlotId,
     health::Health,
     mailbox::Mailbox,
     settings::{BackendConfig, Settings},
@@ -44,9 +44,9 @@ pub(super) struct Service {
     /// Whether the backend was used since its keeper last looked.
     is_used: Cell<bool>,
     used: Notify,
-    pub(super) slots: RefCell<HashMap<Key, Id>>,
+    pub(super) slots: RefCell<HashMap<Key, SlotId>>,
     /// Slots that lost their last lease, oldest first. Some of them may be in use again, or gone.
-    pub(super) spare: RefCell<VecDeque<Id>>,
+    pub(super) spare: RefCell<VecDeque<SlotId>>,
     /// Slots with a lease or a waiter.
     pub(super) active: Cell<usize>,
     pub(super) waiters: Cell<usize>,
@@ -136,6 +136,12 @@ impl Service {
             retain: Duration::ZERO,
             ..Terms::clone(&settings.terms)
         })
+    }
+
+    /// A caller's error for a call that failed.
+    pub(super) fn failure(&self, error: Arc<BackendError>) -> EngineError {
+        let retry_after = self.retry_after(&error);
+        EngineError::Backend { error, retry_after }
     }
 
     /// When a caller may retry after this error: after the policy's longest backoff, or later where only a change of

@@ -4,14 +4,14 @@ use std::{collections::BTreeSet, sync::Arc};
 
 use pawl_lock::{Instant, PolicyName, slot::WaiterId};
 
-use super::{arena::Id, mailbox::Bell};
+use super::{SlotId, mailbox::Bell};
 
 /// Work that is due at an instant.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(super) enum Due {
     /// A slot's tick.
-    Slot(Id),
-    /// The renewal of the keys that an acquisition has taken while it waits for others.
+    Slot(SlotId),
+    /// The renewal of the keys that a waiter has taken while it waits for others.
     Taken(WaiterId),
     /// The end of the grace that a policy's old backend has.
     Switch(PolicyName),
@@ -25,6 +25,8 @@ pub(super) enum Due {
 #[derive(Debug)]
 pub(super) struct Timers {
     due: BTreeSet<(Instant, Due)>,
+    /// The end of that sleep. It stays when its timer is cancelled, so that most new timers need not wake the task.
+    pub(super) alarm: Option<Instant>,
     bell: Arc<Bell>,
 }
 
@@ -32,17 +34,21 @@ impl Timers {
     pub(super) const fn new(bell: Arc<Bell>) -> Self {
         Self {
             due: BTreeSet::new(),
+            alarm: None,
             bell,
         }
     }
 
-    /// Sets a timer, and wakes the engine's task if it sleeps for longer.
     pub(super) fn set(&mut self, at: Instant, due: Due) {
-        let timer = (at, due);
-        if self.due.first().is_none_or(|first| timer < *first) {
+        self.wake_by(at);
+        self.due.insert((at, due));
+    }
+
+    /// Wakes the engine's task if it would sleep beyond `at`.
+    pub(super) fn wake_by(&self, at: Instant) {
+        if self.alarm.is_none_or(|alarm| at < alarm) {
             self.bell.engine.wake();
         }
-        self.due.insert(timer);
     }
 
     pub(super) fn cancel(&mut self, at: Instant, due: Due) {

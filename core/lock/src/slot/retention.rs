@@ -23,7 +23,7 @@ impl Retention {
         self.losses = self.losses.saturating_add_signed(change).min(2 * LIMIT);
     }
 
-    /// The next acquire's [`may_retain`](super::Acquire::may_retain).
+    /// The next acquire's [`may_retain`](super::NewWaiter::may_retain).
     pub fn admits(&mut self) -> bool {
         self.acquires = (self.acquires + 1) % SAMPLE;
         self.losses < LIMIT || self.acquires == 0

@@ -151,7 +151,9 @@ impl Verdict {
             (Some(_), _) => return Err(Failure::Late),
             (None, Some(token)) => Acquired::Granted(Granted {
                 token,
-                previous: self.before.and_then(|token| BackendToken::try_new(token).ok()),
+                previous: self
+                    .before
+                    .and_then(|token| BackendToken::try_new(token).ok()),
                 session,
                 valid_for: None,
                 wanted: self.wanted(),
