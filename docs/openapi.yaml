@@ -47,7 +47,7 @@ paths:
         content:
           application/json:
             schema:
-              $ref: "#/components/schemas/AcquireRequest"
+              $ref: "#/components/schemas/Attempt"
             examples:
               wait:
                 value: { ttl: 2s, wait: 20ms, owner: orders-7 }
@@ -407,7 +407,7 @@ components:
       description: The lease ends with the process that connected the socket. On the Unix socket alone; 422 on TCP.
       enum: [process, null]
 
-    AcquireRequest:
+    Attempt:
       type: object
       additionalProperties: false
       properties:

@@ -13,7 +13,7 @@ macro_rules! forward_calls {
     () => {
         fn acquire<'a>(
             &'a self,
-            request: &'a pawl_lock::backend::AcquireRequest,
+            request: &'a pawl_lock::backend::Attempt,
         ) -> pawl_lock::backend::BackendFuture<'a, pawl_lock::backend::Acquired> {
             Box::pin(self.acquire(request))
         }

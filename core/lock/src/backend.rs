@@ -43,13 +43,13 @@ pub trait Backend: Send + Sync + 'static {
     ///
     /// Granted if no hold of another id conflicts (by [`Mode::is_compatible`]), the lock delay of a lost holder has
     /// passed and, under [`Order::Fifo`], no older place in the queue conflicts. Otherwise busy. With
-    /// [`AcquireRequest::place`], a busy attempt then has a place in the queue (an existing place is kept, or is given
+    /// [`Attempt::place`], a busy attempt then has a place in the queue (an existing place is kept, or is given
     /// the new age), the holder's sidecar receives [`BackendEvent::Wanted`], and this sidecar receives
     /// [`BackendEvent::Turn`] when it should ask again. Without it, the attempt gives up any place that it had.
     ///
     /// The grant's token is larger than every token granted before it for this key, also across restarts, expiry and
     /// loss of the server's memory (as far as [`Class`] promises).
-    fn acquire<'a>(&'a self, request: &'a AcquireRequest) -> BackendFuture<'a, Acquired>;
+    fn acquire<'a>(&'a self, request: &'a Attempt) -> BackendFuture<'a, Acquired>;
 
     /// Extends a hold to `ttl` from now if it still belongs to this id, and otherwise answers [`Renewed::NotOwner`]. It
     /// never acquires a free key, because a hold that ended stays ended.
@@ -101,7 +101,7 @@ pub trait Backend: Send + Sync + 'static {
 
 /// Requests a hold.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct AcquireRequest {
+pub struct Attempt {
     /// The key to lock.
     pub key: Key,
     /// The id of the attempt.
@@ -254,7 +254,7 @@ pub struct ReleaseRequest {
     pub token: BackendToken,
     /// An attempt to make in the same step, after the release, for the next local waiter. It is used where that waiter
     /// must not overtake a remote one.
-    pub next: Option<AcquireRequest>,
+    pub next: Option<Attempt>,
 }
 
 /// The answer to a release.

@@ -19,7 +19,7 @@ use serde_json::{Map, Value};
 
 use crate::{
     FencingToken, HoldId, Key, Owner,
-    backend::{AcquireRequest, FenceVerdict},
+    backend::{Attempt, FenceVerdict},
     lease::Mode,
 };
 pub use draft::{Draft, Need, View};
@@ -190,7 +190,7 @@ impl Record {
 }
 
 impl Claim {
-    fn new(request: &AcquireRequest, since_ms: i64) -> Self {
+    fn new(request: &Attempt, since_ms: i64) -> Self {
         Self {
             id: request.hold,
             owner: request.owner.clone(),

@@ -12,7 +12,7 @@ use std::{io::Write as _, sync::Arc, time::Duration};
 use pawl_e2e::server::postgres::{boot_clock, config};
 use pawl_lock::{
     Backend, Deadline, HoldId, Key, Owner, Ttl,
-    backend::{AcquireRequest, Acquired, BackendEvent, Events, Granted, RenewRequest, Renewed},
+    backend::{Acquired, Attempt, BackendEvent, Events, Granted, RenewRequest, Renewed},
     lease::{Mode, Order},
 };
 use pawl_sidecar::backend::{
@@ -62,7 +62,7 @@ async fn main() {
     let ended = Arc::new(Ended::default());
     let mut run = JoinSet::new();
     run.spawn(backend.clone().run(ended.clone()));
-    let request = AcquireRequest {
+    let request = Attempt {
         key: Key::try_new(key).expect("a valid key"),
         hold: HoldId::from_bits(rand::random()),
         mode: Mode::Exclusive,
@@ -78,7 +78,7 @@ async fn main() {
     say(&format!("lost {reason} {}", boot_clock().as_nanos()));
 }
 
-async fn take(backend: &dyn Backend, request: &AcquireRequest) -> (Granted, Deadline) {
+async fn take(backend: &dyn Backend, request: &Attempt) -> (Granted, Deadline) {
     loop {
         let start = boot_clock();
         if let Ok(Acquired::Granted(granted)) = backend.acquire(request).await {
@@ -97,7 +97,7 @@ async fn take(backend: &dyn Backend, request: &AcquireRequest) -> (Granted, Dead
 /// Renews until the hold is lost, and returns the reason.
 async fn hold(
     backend: &dyn Backend,
-    request: &AcquireRequest,
+    request: &Attempt,
     granted: Granted,
     mut deadline: Deadline,
     ended: &Ended,

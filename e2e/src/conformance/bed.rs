@@ -12,8 +12,8 @@ use parking_lot::Mutex;
 use pawl_lock::{
     Backend, BackendToken, HoldId, Key, Namespace, Owner, PolicyName, Ttl,
     backend::{
-        AbandonRequest, Abandoned, AcquireRequest, Acquired, BackendEvent, Busy, Events, Finding,
-        Granted, Inspection, Place, Profile, ReleaseRequest, Released, RenewRequest, Renewed,
+        AbandonRequest, Abandoned, Acquired, Attempt, BackendEvent, Busy, Events, Finding, Granted,
+        Inspection, Place, Profile, ReleaseRequest, Released, RenewRequest, Renewed,
     },
     lease::{Mode, Order},
     name::HoldIds,
@@ -127,7 +127,7 @@ impl Bed {
             let key = self.key();
             let held = self.attempt(&key, &other.profile());
             let token = other.take(&held).await.token;
-            let waiting = AcquireRequest {
+            let waiting = Attempt {
                 place: waits(Duration::ZERO),
                 ..self.attempt(&key, &sidecar.profile())
             };
@@ -161,16 +161,16 @@ impl Bed {
     }
 
     /// An attempt that has been waiting for `age`.
-    pub fn waiter(&self, key: &Key, profile: &Profile, age: Duration) -> AcquireRequest {
-        AcquireRequest {
+    pub fn waiter(&self, key: &Key, profile: &Profile, age: Duration) -> Attempt {
+        Attempt {
             place: waits(age),
             ..self.attempt(key, profile)
         }
     }
 
     /// An exclusive attempt that does not wait, with a long ttl and the strictest order that the backend supports.
-    pub fn attempt(&self, key: &Key, profile: &Profile) -> AcquireRequest {
-        AcquireRequest {
+    pub fn attempt(&self, key: &Key, profile: &Profile) -> Attempt {
+        Attempt {
             key: key.clone(),
             hold: self.id(),
             mode: Mode::Exclusive,
@@ -188,7 +188,7 @@ impl Bed {
     }
 
     /// A new key, held by `sidecar`: the key, the attempt and the hold's token.
-    pub async fn held_by(&self, sidecar: &Sidecar) -> (Key, AcquireRequest, BackendToken) {
+    pub async fn held_by(&self, sidecar: &Sidecar) -> (Key, Attempt, BackendToken) {
         let key = self.key();
         let hold = self.attempt(&key, &sidecar.profile());
         let token = sidecar.take(&hold).await.token;
@@ -221,12 +221,12 @@ impl Sidecar {
     }
 
     /// Sends an acquire and expects an answer.
-    pub async fn acquire(&self, request: &AcquireRequest) -> Acquired {
+    pub async fn acquire(&self, request: &Attempt) -> Acquired {
         answer("acquire", self.backend.acquire(request)).await
     }
 
     /// Sends an acquire and expects a grant.
-    pub async fn take(&self, request: &AcquireRequest) -> Granted {
+    pub async fn take(&self, request: &Attempt) -> Granted {
         match self.acquire(request).await {
             Acquired::Granted(granted) => granted,
             Acquired::Busy(busy) => panic!("{} is not granted: {busy:?}", request.key),
@@ -234,7 +234,7 @@ impl Sidecar {
     }
 
     /// Sends an acquire and expects that the key is busy.
-    pub async fn refused(&self, request: &AcquireRequest) -> Busy {
+    pub async fn refused(&self, request: &Attempt) -> Busy {
         match self.acquire(request).await {
             Acquired::Busy(busy) => busy,
             Acquired::Granted(granted) => panic!("{} is granted: {granted:?}", request.key),
@@ -242,7 +242,7 @@ impl Sidecar {
     }
 
     /// Repeats the acquire until it is granted.
-    pub async fn take_in_the_end(&self, request: &AcquireRequest, within: Duration) -> Granted {
+    pub async fn take_in_the_end(&self, request: &Attempt, within: Duration) -> Granted {
         let start = tokio::time::Instant::now();
         loop {
             match self.acquire(request).await {
@@ -256,12 +256,12 @@ impl Sidecar {
     }
 
     /// Renews the hold of `request`.
-    pub async fn renew(&self, request: &AcquireRequest, token: BackendToken) -> Renewed {
+    pub async fn renew(&self, request: &Attempt, token: BackendToken) -> Renewed {
         answer("renew", self.backend.renew(&renewal(request, token))).await
     }
 
     /// Releases the hold of `request`, and expects that it was still held.
-    pub async fn release(&self, request: &AcquireRequest, token: BackendToken) {
+    pub async fn release(&self, request: &Attempt, token: BackendToken) {
         let released = self.let_go(request, token, None).await;
         assert!(
             released.was_owner,
@@ -273,9 +273,9 @@ impl Sidecar {
     /// Releases the hold, with a next attempt.
     pub async fn let_go(
         &self,
-        request: &AcquireRequest,
+        request: &Attempt,
         token: BackendToken,
-        next: Option<AcquireRequest>,
+        next: Option<Attempt>,
     ) -> Released {
         let release = ReleaseRequest {
             key: request.key.clone(),
@@ -290,7 +290,7 @@ impl Sidecar {
     }
 
     /// Repeats the abandonment until it is settled, for at most the attempt's ttl and some tolerance.
-    pub async fn abandon(&self, request: &AcquireRequest) {
+    pub async fn abandon(&self, request: &Attempt) {
         let abandon = AbandonRequest {
             key: request.key.clone(),
             hold: request.hold,
@@ -365,7 +365,7 @@ async fn answer<T>(call: &str, future: pawl_lock::backend::BackendFuture<'_, T>)
 }
 
 /// The renewal of the hold of `request`.
-pub(crate) fn renewal(request: &AcquireRequest, token: BackendToken) -> RenewRequest {
+pub(crate) fn renewal(request: &Attempt, token: BackendToken) -> RenewRequest {
     RenewRequest {
         is_token_wanted: false,
         is_confirming: false,

@@ -57,12 +57,12 @@ pub struct Local {
 }
 
 struct Records {
-    state: Mutex<State>,
+    state: Mutex<Contents>,
     changes: broadcast::Sender<Name>,
 }
 
 #[derive(Default)]
-struct State {
+struct Contents {
     records: BTreeMap<Name, Record>,
     versions: u64,
     fences: usize,
@@ -103,7 +103,7 @@ impl MemoryStore {
     }
 }
 
-impl State {
+impl Contents {
     fn get(&self, name: &Name, now: Instant) -> Option<Stored> {
         let record = self.records.get(name)?;
         Some(Stored {

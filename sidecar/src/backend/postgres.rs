@@ -38,8 +38,8 @@ use std::{
 use pawl_lock::{
     Backend, BackendError, FencingToken, Key, Ttl,
     backend::{
-        AbandonRequest, Abandoned, AcquireRequest, Acquired, Category, Events, FenceVerdict,
-        Finding, Inspection, Profile, ReleaseRequest, Released, RenewRequest, Renewed,
+        AbandonRequest, Abandoned, Acquired, Attempt, Category, Events, FenceVerdict, Finding,
+        Inspection, Profile, ReleaseRequest, Released, RenewRequest, Renewed,
     },
 };
 use tokio::sync::Notify;
@@ -124,7 +124,7 @@ impl Postgres {
         &self.holds[usize::from(hash.to_le_bytes()[0]) % self.holds.len()]
     }
 
-    async fn acquire(&self, request: &AcquireRequest) -> Result<Acquired, BackendError> {
+    async fn acquire(&self, request: &Attempt) -> Result<Acquired, BackendError> {
         self.holds(&request.key).acquire(request).await
     }
 

@@ -20,8 +20,8 @@ use pawl_kit::clock::Clock;
 use pawl_lock::{
     Backend, BackendError, FencingToken, HoldId, Instant, Key, Ttl,
     backend::{
-        AbandonRequest, Abandoned, AcquireRequest, Acquired, Category, Events, FenceVerdict,
-        Finding, Inspection, Outcome, Profile, ReleaseRequest, Released,
+        AbandonRequest, Abandoned, Acquired, Attempt, Category, Events, FenceVerdict, Finding,
+        Inspection, Outcome, Profile, ReleaseRequest, Released,
     },
     record::{Draft, Fence, Form as _, Need, NoRoom, Unreadable, Version},
 };
@@ -240,7 +240,7 @@ impl<S: Store> Recorded<S> {
         current.as_ref().map_or(Ok(()), saw)
     }
 
-    async fn acquire(&self, request: &AcquireRequest) -> Result<Acquired, BackendError> {
+    async fn acquire(&self, request: &Attempt) -> Result<Acquired, BackendError> {
         self.store.admit().await?;
         self.store.note_ttl(request.ttl.as_duration());
         self.cache.asks(request);
@@ -249,7 +249,7 @@ impl<S: Store> Recorded<S> {
         Ok(self.acquired(request, acquired, revision))
     }
 
-    fn acquired(&self, request: &AcquireRequest, acquired: Acquired, revision: u64) -> Acquired {
+    fn acquired(&self, request: &Attempt, acquired: Acquired, revision: u64) -> Acquired {
         match acquired {
             Acquired::Granted(mut granted) => {
                 granted.session = self.cache.holds(request, revision);

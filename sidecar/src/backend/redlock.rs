@@ -28,9 +28,8 @@ use pawl_kit::clock::Clock;
 use pawl_lock::{
     Backend, BackendError, FencingToken, Key, Ttl,
     backend::{
-        AbandonRequest, Abandoned, AcquireRequest, Acquired, BackendEvent, Busy, Events,
-        FenceVerdict, Finding, Inspection, Profile, ReleaseRequest, Released, RenewRequest,
-        Renewed,
+        AbandonRequest, Abandoned, Acquired, Attempt, BackendEvent, Busy, Events, FenceVerdict,
+        Finding, Inspection, Profile, ReleaseRequest, Released, RenewRequest, Renewed,
     },
     quorum::Quorum,
 };
@@ -102,7 +101,7 @@ impl Redlock {
         })
     }
 
-    async fn acquire(&self, request: &AcquireRequest) -> Result<Acquired, BackendError> {
+    async fn acquire(&self, request: &Attempt) -> Result<Acquired, BackendError> {
         self.nodes.reconnected().await;
         let answer = attempt(&self.nodes, None, request).await?;
         Ok(answer.next.unwrap_or(Acquired::Busy(Busy::default())))

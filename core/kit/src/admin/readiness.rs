@@ -15,10 +15,10 @@ const MAX_SHOWN: usize = 100;
 
 /// Ready when no latch is held and no drain has begun. Clones share their state.
 #[derive(Clone, Debug, Default)]
-pub struct Readiness(Arc<Mutex<State>>);
+pub struct Readiness(Arc<Mutex<Latches>>);
 
 #[derive(Debug, Default)]
-struct State {
+struct Latches {
     next_id: u64,
     latches: BTreeMap<u64, &'static str>,
     concerns: BTreeMap<u64, (String, String)>,
@@ -115,12 +115,12 @@ impl Readiness {
         }
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
+    fn state(&self) -> MutexGuard<'_, Latches> {
         self.0.lock()
     }
 }
 
-impl State {
+impl Latches {
     fn id(&mut self) -> u64 {
         self.next_id += 1;
         self.next_id

@@ -4,12 +4,12 @@ use std::{cell::RefCell, time::Duration};
 
 use super::{
     Claim, NoRoom, Record,
-    pulse::{PulseId, Pulses, State},
+    pulse::{PulseId, Pulses, Sighting},
 };
 use crate::{
     BackendToken, HoldId, Instant,
     backend::{
-        AcquireRequest, Acquired, Busy, Granted, Holder, Inspection, RenewRequest, Renewed, Wanted,
+        Acquired, Attempt, Busy, Granted, Holder, Inspection, RenewRequest, Renewed, Wanted,
     },
     lease::{Mode, Order},
     observation::Observations,
@@ -98,7 +98,7 @@ impl<'a> Draft<'a> {
     ///
     /// # Errors
     /// [`NoRoom`].
-    pub fn acquire(&mut self, request: &AcquireRequest) -> Result<Acquired, NoRoom> {
+    pub fn acquire(&mut self, request: &Attempt) -> Result<Acquired, NoRoom> {
         if let Some(index) = self.held(request.hold) {
             let ttl = self.extended(index, request.ttl.as_duration());
             let claim = &mut self.record.claims[index];
@@ -141,7 +141,7 @@ impl<'a> Draft<'a> {
         Ok(Acquired::Granted(granted))
     }
 
-    fn busy(&self, request: &AcquireRequest, until: Instant) -> Busy {
+    fn busy(&self, request: &Attempt, until: Instant) -> Busy {
         let mut holders = self.record.claims.iter().filter(|claim| claim.is_held());
         let holder = holders.find(|claim| self.is_alive(claim));
         Busy {
@@ -152,7 +152,7 @@ impl<'a> Draft<'a> {
     }
 
     /// When the last obstacle to the attempt ends if nothing changes; `None` if there is none.
-    fn obstacle(&self, request: &AcquireRequest) -> Option<Instant> {
+    fn obstacle(&self, request: &Attempt) -> Option<Instant> {
         let conflicts = |claim: &&Claim| !request.mode.is_compatible(claim.mode);
         let claims = self.record.claims.iter();
         let holders = claims.filter(|claim| claim.is_held() && claim.id != request.hold);
@@ -175,7 +175,7 @@ impl<'a> Draft<'a> {
     }
 
     /// The living places before the one that the attempt has or would take, oldest first.
-    fn ahead(&self, request: &AcquireRequest) -> impl Iterator<Item = &Claim> {
+    fn ahead(&self, request: &Attempt) -> impl Iterator<Item = &Claim> {
         let own = self.arrival(request).map(|since| (since, request.hold));
         let places = self.record.claims.iter().filter(|claim| !claim.is_held());
         places.filter(move |place| {
@@ -184,7 +184,7 @@ impl<'a> Draft<'a> {
     }
 
     /// When the caller of the attempt arrived; `None` if it does not wait. A place may become older, not younger.
-    fn arrival(&self, request: &AcquireRequest) -> Option<i64> {
+    fn arrival(&self, request: &Attempt) -> Option<i64> {
         let age = i64::try_from(request.place?.age.as_millis()).unwrap_or(i64::MAX);
         let asked = self.view.wall.saturating_sub(age);
         let place = self.record.claim(request.hold);
@@ -194,7 +194,7 @@ impl<'a> Draft<'a> {
 
     /// Writes the place of the attempt, or removes it if the attempt does not wait. A place that was written a short while ago is
     /// left as it is.
-    fn take_place(&mut self, request: &AcquireRequest) {
+    fn take_place(&mut self, request: &Attempt) {
         let Some(since_ms) = self.arrival(request) else {
             self.remove(|claim| claim.id == request.hold && !claim.is_held());
             return;
@@ -354,7 +354,7 @@ impl<'a> Draft<'a> {
     }
 
     /// Whether an attempt that waits would get the key now.
-    pub fn is_turn(&self, request: &AcquireRequest) -> bool {
+    pub fn is_turn(&self, request: &Attempt) -> bool {
         self.obstacle(request).is_none()
     }
 
@@ -467,16 +467,20 @@ impl<'a> Draft<'a> {
             self.need(Need::Look(anchor.id));
         }
         match pulses.state(anchor.id) {
-            State::Unknown => Life::Until(own.max(now.saturating_add(claim.lasts()))),
+            Sighting::Unknown => Life::Until(own.max(now.saturating_add(claim.lasts()))),
             // The claim was written before a beat that expired, so it expired too.
-            State::Stopped { beats, ttl, at } if beats > anchor.beats && ttl >= claim.lasts() => {
+            Sighting::Stopped { beats, ttl, at }
+                if beats > anchor.beats && ttl >= claim.lasts() =>
+            {
                 Life::Over(at)
             }
-            State::Stopped { .. } => by(own),
-            State::Beats { since, ttl, is_own } => match by(own.max(since.saturating_add(ttl))) {
-                Life::Over(end) if !is_own => Life::Unstopped(end),
-                life => life,
-            },
+            Sighting::Stopped { .. } => by(own),
+            Sighting::Beats { since, ttl, is_own } => {
+                match by(own.max(since.saturating_add(ttl))) {
+                    Life::Over(end) if !is_own => Life::Unstopped(end),
+                    life => life,
+                }
+            }
         }
     }
 

@@ -58,7 +58,7 @@ pub struct Write {
 
 /// A pulse as it was last seen.
 #[derive(Clone, Copy, Debug)]
-pub enum State {
+pub enum Sighting {
     /// Nothing.
     Unknown,
     /// It beats.
@@ -116,17 +116,17 @@ impl Form for Beat {}
 
 impl Pulses {
     /// The state of a pulse, as it was last seen.
-    pub fn state(&self, id: PulseId) -> State {
+    pub fn state(&self, id: PulseId) -> Sighting {
         if let Some(own) = self.own.iter().find(|own| own.id == id) {
             return match (own.retired, own.since) {
                 // Claims that were written since then live on by their own write.
-                (Some(at), _) => State::Stopped {
+                (Some(at), _) => Sighting::Stopped {
                     beats: 0,
                     ttl: Duration::ZERO,
                     at,
                 },
-                (None, None) => State::Unknown,
-                (None, Some(since)) => State::Beats {
+                (None, None) => Sighting::Unknown,
+                (None, Some(since)) => Sighting::Beats {
                     since,
                     ttl: own.ttl,
                     is_own: true,
@@ -134,13 +134,13 @@ impl Pulses {
             };
         }
         match self.others.get(&id) {
-            None => State::Unknown,
-            Some(Other { beat, since, .. }) if beat.is_stopped => State::Stopped {
+            None => Sighting::Unknown,
+            Some(Other { beat, since, .. }) if beat.is_stopped => Sighting::Stopped {
                 beats: beat.beats,
                 ttl: beat.ttl,
                 at: *since,
             },
-            Some(Other { beat, since, .. }) => State::Beats {
+            Some(Other { beat, since, .. }) => Sighting::Beats {
                 since: *since,
                 ttl: beat.ttl,
                 is_own: false,

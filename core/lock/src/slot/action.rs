@@ -4,7 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use super::event::{CallId, RenewId, WaiterId};
 use crate::{
-    backend::{AbandonRequest, AcquireRequest, BackendError, Holder, ReleaseRequest, RenewRequest},
+    backend::{AbandonRequest, Attempt, BackendError, Holder, ReleaseRequest, RenewRequest},
     lease::{Grant, LeaseRef, LossReason},
     time::Deadline,
 };
@@ -78,7 +78,7 @@ pub enum Confirmation {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Call {
     /// [`crate::Backend::acquire`].
-    Acquire(AcquireRequest),
+    Acquire(Attempt),
     /// [`crate::Backend::renew`].
     Renew(RenewRequest),
     /// [`crate::Backend::release`].

@@ -12,8 +12,8 @@ use super::{
 };
 use crate::{
     backend::{
-        AbandonRequest, Abandoned, AcquireRequest, Acquired, BackendError, Busy, Granted, Outcome,
-        Place, Released, Renewed, Retry,
+        AbandonRequest, Abandoned, Acquired, Attempt, BackendError, Busy, Granted, Outcome, Place,
+        Released, Renewed, Retry,
     },
     lease::{LossReason, Mode, Order},
     time::{Instant, Ttl},
@@ -35,7 +35,7 @@ impl Slot {
         &mut self,
         now: Instant,
         is_yielding: bool,
-    ) -> Option<(AttemptState, AcquireRequest)> {
+    ) -> Option<(AttemptState, Attempt)> {
         if self.draining.is_some() {
             return None;
         }
@@ -66,14 +66,14 @@ impl Slot {
         Some((attempt, request))
     }
 
-    fn request(&mut self, now: Instant, attempt: &AttemptState) -> AcquireRequest {
+    fn request(&mut self, now: Instant, attempt: &AttemptState) -> Attempt {
         self.asked_at = now;
         let place = Place {
             age: now.saturating_since(attempt.arrived),
             keep: attempt.keep,
             request: attempt.request,
         };
-        AcquireRequest {
+        Attempt {
             key: self.key.clone(),
             hold: attempt.id,
             mode: attempt.mode,

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use pawl_lock::{
     Deadline, HoldId,
-    backend::{AcquireRequest, Acquired, Busy},
+    backend::{Acquired, Attempt, Busy},
     lease::{Mode, Order, Renew},
     slot::{Action, Call, CallAnswer, Event},
 };
@@ -181,7 +181,7 @@ fn a_slow_grant_lets_no_later_local_waiter_overtake_a_remote_one() {
 }
 
 /// A slot whose only waiter has a place in the queue, and the request that wrote the place.
-fn queued() -> (Story, AcquireRequest) {
+fn queued() -> (Story, Attempt) {
     let mut story = Story::new(Order::Fifo);
     story.acquire(Mode::Exclusive, 60_000, Renew::Auto);
     let (call, Call::Acquire(request)) = story.call() else {

@@ -9,7 +9,7 @@ use std::{
 use pawl_lock::{
     BackendToken, HoldId, Instant, Owner,
     backend::{
-        Abandoned, AcquireRequest, Acquired, Busy, Granted, Holder, ReleaseRequest, Released,
+        Abandoned, Acquired, Attempt, Busy, Granted, Holder, ReleaseRequest, Released,
         RenewRequest, Renewed, Wanted,
     },
     lease::{Mode, Order},
@@ -113,13 +113,8 @@ impl Server {
         }
     }
 
-    fn acquire(
-        &mut self,
-        now: Instant,
-        request: &AcquireRequest,
-        notices: &mut Vec<Notice>,
-    ) -> Acquired {
-        let AcquireRequest {
+    fn acquire(&mut self, now: Instant, request: &Attempt, notices: &mut Vec<Notice>) -> Acquired {
+        let Attempt {
             key: _,
             hold,
             mode,

@@ -3,7 +3,7 @@
 use std::{task::Poll, time::Duration};
 
 use pawl_lock::{
-    backend::{AcquireRequest, Acquired},
+    backend::{Acquired, Attempt},
     lease::Mode,
 };
 use rand::RngExt as _;
@@ -18,12 +18,12 @@ pub async fn release_by_another_id_does_nothing(bed: &Bed) {
     let [a, b] = bed.sidecars().await;
     for mode in [Mode::Exclusive, Mode::Shared] {
         let key = bed.key();
-        let hold = AcquireRequest {
+        let hold = Attempt {
             mode,
             ..bed.attempt(&key, &a.profile())
         };
         let token = a.take(&hold).await.token;
-        let forged = AcquireRequest {
+        let forged = Attempt {
             hold: bed.id(),
             ..hold.clone()
         };
@@ -52,7 +52,7 @@ pub async fn release_takes_the_next_in_the_same_step(bed: &Bed) {
     let mut hold = bed.attempt(&key, &a.profile());
     let mut token = a.take(&hold).await.token;
     for mode in [Mode::Exclusive, Mode::Shared, Mode::Exclusive] {
-        let next = AcquireRequest {
+        let next = Attempt {
             mode,
             place: waits(Duration::from_millis(30)),
             ..bed.attempt(&key, &a.profile())
@@ -122,13 +122,13 @@ pub async fn abandon_ends_a_hold(bed: &Bed) {
     let [a, b] = bed.sidecars().await;
     for mode in [Mode::Exclusive, Mode::Shared] {
         let key = bed.key();
-        let hold = AcquireRequest {
+        let hold = Attempt {
             mode,
             ..bed.attempt(&key, &a.profile())
         };
         a.take(&hold).await;
         a.abandon(&hold).await;
-        let next = AcquireRequest {
+        let next = Attempt {
             lock_delay: Duration::from_mins(1),
             ..bed.attempt(&key, &b.profile())
         };

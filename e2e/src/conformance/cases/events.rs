@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use pawl_lock::{
     Key,
-    backend::{AcquireRequest, Acquired, BackendEvent, Renewed, Wanted},
+    backend::{Acquired, Attempt, BackendEvent, Renewed, Wanted},
     lease::Mode,
 };
 
@@ -64,7 +64,7 @@ async fn passes_the_turn_on(bed: &Bed, a: &Sidecar, b: &Sidecar) {
     let next = bed.attempt(&key, &a.profile());
     let waiting = bed.waiter(&key, &b.profile(), age);
     b.refused(&waiting).await;
-    let next = AcquireRequest {
+    let next = Attempt {
         place: waits(age + arrived.elapsed()),
         ..next
     };
@@ -84,7 +84,7 @@ async fn passes_the_turn_on(bed: &Bed, a: &Sidecar, b: &Sidecar) {
 pub async fn shared_waiters_are_notified_together(bed: &Bed) {
     let [a, b, c] = bed.hearing_sidecars().await;
     let (key, hold, token) = bed.held_by(&a).await;
-    let waiting = || AcquireRequest {
+    let waiting = || Attempt {
         mode: Mode::Shared,
         place: waits(Duration::ZERO),
         ..bed.attempt(&key, &a.profile())
@@ -131,7 +131,7 @@ pub async fn a_holder_is_notified_of_a_waiter(bed: &Bed) {
         (Mode::Shared, Mode::Exclusive),
     ] {
         let key = bed.key();
-        let hold = AcquireRequest {
+        let hold = Attempt {
             mode: held,
             ..bed.attempt(&key, &a.profile())
         };
@@ -143,7 +143,7 @@ pub async fn a_holder_is_notified_of_a_waiter(bed: &Bed) {
                 .await,
             "one that does not wait wants nothing"
         );
-        let waiting = AcquireRequest {
+        let waiting = Attempt {
             mode: wants,
             place: waits(Duration::from_secs(3)),
             ..bed.attempt(&key, &b.profile())
@@ -168,7 +168,7 @@ pub async fn calls_tell_the_oldest_waiter(bed: &Bed) {
     needs_queue(&profile);
     let key = bed.key();
     // Without notifications, a sidecar reads a held record once in two thirds of the ttl.
-    let hold = AcquireRequest {
+    let hold = Attempt {
         ttl: crate::conformance::bed::ttl(PATIENCE),
         ..bed.attempt(&key, &profile)
     };
@@ -186,7 +186,7 @@ pub async fn calls_tell_the_oldest_waiter(bed: &Bed) {
         ),
         "{renewed:?}"
     );
-    let waiting = |mode, seconds| AcquireRequest {
+    let waiting = |mode, seconds| Attempt {
         mode,
         place: waits(Duration::from_secs(seconds)),
         ..bed.attempt(&key, &profile)

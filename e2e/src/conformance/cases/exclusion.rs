@@ -1,6 +1,6 @@
 //! Which holds exclude each other.
 
-use pawl_lock::{Key, backend::AcquireRequest, lease::Mode};
+use pawl_lock::{Key, backend::Attempt, lease::Mode};
 use pawl_sidecar::backend::Scope;
 
 use crate::conformance::Bed;
@@ -22,7 +22,7 @@ pub async fn exclusive_holds_exclude_each_other(bed: &Bed) {
 pub async fn shared_holds_share_and_exclude_exclusive(bed: &Bed) {
     let [a, b] = bed.sidecars().await;
     let key = bed.key();
-    let shared = || AcquireRequest {
+    let shared = || Attempt {
         mode: Mode::Shared,
         ..bed.attempt(&key, &a.profile())
     };
@@ -45,7 +45,7 @@ pub async fn shared_holds_share_and_exclude_exclusive(bed: &Bed) {
 pub async fn an_exclusive_hold_excludes_shared(bed: &Bed) {
     let [a, b] = bed.sidecars().await;
     let (key, exclusive, token) = bed.held_by(&a).await;
-    let shared = AcquireRequest {
+    let shared = Attempt {
         mode: Mode::Shared,
         ..bed.attempt(&key, &b.profile())
     };

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use pawl_lock::{
     Deadline,
-    backend::{AcquireRequest, Renewed},
+    backend::{Attempt, Renewed},
     lease::Mode,
 };
 use tokio::time::{Instant, sleep};
@@ -19,7 +19,7 @@ pub async fn a_hold_without_renewals_ends(bed: &Bed) {
     let [a, b] = bed.sidecars().await;
     let short = ttl(SHORT.max(a.profile().min_ttl.as_duration()));
     let key = bed.key();
-    let hold = AcquireRequest {
+    let hold = Attempt {
         ttl: short,
         ..bed.attempt(&key, &a.profile())
     };
@@ -53,7 +53,7 @@ pub async fn renewal_extends_a_hold(bed: &Bed) {
     let [a, b] = bed.sidecars().await;
     let long = Duration::from_secs(2).max(a.profile().min_ttl.as_duration());
     let key = bed.key();
-    let hold = AcquireRequest {
+    let hold = Attempt {
         ttl: ttl(long),
         ..bed.attempt(&key, &a.profile())
     };
@@ -72,7 +72,7 @@ pub async fn a_lost_hold_is_never_renewed(bed: &Bed) {
     let [a, b] = bed.sidecars().await;
     for mode in [Mode::Exclusive, Mode::Shared] {
         let key = bed.key();
-        let hold = AcquireRequest {
+        let hold = Attempt {
             mode,
             ttl: ttl(SHORT.max(a.profile().min_ttl.as_duration())),
             ..bed.attempt(&key, &a.profile())
@@ -109,12 +109,12 @@ pub async fn asking_again_extends_a_hold(bed: &Bed) {
     let [a, b] = bed.sidecars().await;
     let key = bed.key();
     let short = SHORT.max(a.profile().min_ttl.as_duration());
-    let hold = AcquireRequest {
+    let hold = Attempt {
         ttl: ttl(short),
         ..bed.attempt(&key, &a.profile())
     };
     a.take(&hold).await;
-    let longer = AcquireRequest {
+    let longer = Attempt {
         ttl: ttl(short * 20),
         ..hold
     };
@@ -129,7 +129,7 @@ pub async fn the_lock_delay_follows_a_loss(bed: &Bed) {
     let [a, b] = bed.sidecars().await;
     let key = bed.key();
     let short = SHORT.max(a.profile().min_ttl.as_duration());
-    let hold = AcquireRequest {
+    let hold = Attempt {
         ttl: ttl(short),
         ..bed.attempt(&key, &a.profile())
     };
@@ -137,7 +137,7 @@ pub async fn the_lock_delay_follows_a_loss(bed: &Bed) {
     a.take(&hold).await;
     drop(a);
     let delay = Duration::from_millis(1500);
-    let next = AcquireRequest {
+    let next = Attempt {
         lock_delay: delay,
         ..bed.attempt(&key, &b.profile())
     };
@@ -161,7 +161,7 @@ pub async fn no_lock_delay_follows_a_release(bed: &Bed) {
     let [a, b] = bed.sidecars().await;
     let (key, hold, token) = bed.held_by(&a).await;
     a.release(&hold, token).await;
-    let patient = || AcquireRequest {
+    let patient = || Attempt {
         lock_delay: Duration::from_mins(1),
         ..bed.attempt(&key, &b.profile())
     };

@@ -5,8 +5,7 @@ use std::{cell::Cell, time::Duration};
 use pawl_lock::{
     Key,
     backend::{
-        AbandonRequest, Abandoned, AcquireRequest, Acquired, BackendEvent, Granted, Outcome,
-        Renewed,
+        AbandonRequest, Abandoned, Acquired, Attempt, BackendEvent, Granted, Outcome, Renewed,
     },
     lease::Mode,
 };
@@ -19,7 +18,7 @@ use crate::conformance::{
 };
 
 /// Repeats an acquire until it is answered, because the connection may be re-established.
-async fn acquire_in_the_end(sidecar: &Sidecar, request: &AcquireRequest) -> Acquired {
+async fn acquire_in_the_end(sidecar: &Sidecar, request: &Attempt) -> Acquired {
     let start = Instant::now();
     loop {
         match timeout(Duration::from_secs(1), sidecar.backend.acquire(request)).await {
@@ -32,7 +31,7 @@ async fn acquire_in_the_end(sidecar: &Sidecar, request: &AcquireRequest) -> Acqu
 }
 
 /// Repeats an acquire until it is granted. A server that lost holds in a restart may delay grants for a moment.
-async fn granted_in_the_end(sidecar: &Sidecar, request: &AcquireRequest) -> Granted {
+async fn granted_in_the_end(sidecar: &Sidecar, request: &Attempt) -> Granted {
     let start = Instant::now();
     loop {
         match acquire_in_the_end(sidecar, request).await {
@@ -254,7 +253,7 @@ async fn cycles(
     beliefs
 }
 
-async fn abandon_in_the_end(sidecar: &Sidecar, request: &AcquireRequest) {
+async fn abandon_in_the_end(sidecar: &Sidecar, request: &Attempt) {
     let abandon = AbandonRequest {
         key: request.key.clone(),
         hold: request.hold,

@@ -5,7 +5,7 @@ use std::{cell::Cell, time::Duration};
 use futures::future::join_all;
 use pawl_lock::{
     Deadline, Key,
-    backend::{AcquireRequest, Acquired},
+    backend::{Acquired, Attempt},
     lease::Mode,
 };
 use rand::RngExt as _;
@@ -71,7 +71,7 @@ async fn fighter(
     while !is_over() {
         let dice: u32 = rand::rng().random_range(0..1000);
         let key = dice as usize % keys.len();
-        let request = AcquireRequest {
+        let request = Attempt {
             mode: mode(dice),
             ttl: ttl(LONG),
             ..bed.attempt(&keys[key], &sidecar.profile())

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use pawl_lock::{
-    backend::{AcquireRequest, Renewed},
+    backend::{Attempt, Renewed},
     lease::Mode,
 };
 
@@ -18,12 +18,12 @@ pub async fn a_late_call_shortens_nothing(bed: &Bed) {
     let [a, b] = bed.sidecars().await;
     for mode in [Mode::Exclusive, Mode::Shared] {
         let key = bed.key();
-        let short = AcquireRequest {
+        let short = Attempt {
             mode,
             ttl: ttl(SHORT.max(a.profile().min_ttl.as_duration())),
             ..bed.attempt(&key, &a.profile())
         };
-        let long = AcquireRequest {
+        let long = Attempt {
             ttl: ttl(LONG),
             ..short.clone()
         };

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use pawl_lock::{
     Owner,
-    backend::{AcquireRequest, Acquired, Place},
+    backend::{Acquired, Attempt, Place},
     lease::{Mode, Order},
 };
 use tokio::time::{Instant, sleep};
@@ -68,7 +68,7 @@ pub async fn fifo_keeps_newcomers_behind_waiters(bed: &Bed) {
     let profile = a.profile();
     needs_queue(&profile);
     let (key, hold, token) = bed.held_by(&a).await;
-    let waiting = AcquireRequest {
+    let waiting = Attempt {
         owner: Owner::try_new("the waiter").expect("a name"),
         ..bed.waiter(&key, &profile, Duration::ZERO)
     };
@@ -89,7 +89,7 @@ pub async fn fifo_keeps_newcomers_behind_waiters(bed: &Bed) {
 pub async fn any_lets_newcomers_in(bed: &Bed) {
     let [a, b] = bed.sidecars().await;
     let key = bed.key();
-    let any = |place| AcquireRequest {
+    let any = |place| Attempt {
         order: Order::Any,
         place,
         ..bed.attempt(&key, &a.profile())
@@ -116,7 +116,7 @@ pub async fn a_dead_place_does_not_block(bed: &Bed) {
     needs_queue(&profile);
     let (key, hold, token) = bed.held_by(&a).await;
     let keep = Duration::from_millis(1500);
-    let dead = AcquireRequest {
+    let dead = Attempt {
         place: Some(Place {
             age: Duration::from_secs(10),
             keep,
@@ -147,7 +147,7 @@ pub async fn a_try_gives_up_the_place(bed: &Bed) {
     let (key, hold, token) = bed.held_by(&a).await;
     let waiting = bed.waiter(&key, &profile, Duration::ZERO);
     b.refused(&waiting).await;
-    let last_try = AcquireRequest {
+    let last_try = Attempt {
         place: None,
         ..waiting.clone()
     };
@@ -161,14 +161,14 @@ pub async fn a_try_gives_up_the_place(bed: &Bed) {
 pub async fn shared_newcomers_do_not_starve_an_exclusive_waiter(bed: &Bed) {
     let [a, b, c] = bed.sidecars().await;
     let key = bed.key();
-    let shared = || AcquireRequest {
+    let shared = || Attempt {
         mode: Mode::Shared,
         order: Order::Any,
         ..bed.attempt(&key, &a.profile())
     };
     let hold = shared();
     let token = a.take(&hold).await.token;
-    let waiting = AcquireRequest {
+    let waiting = Attempt {
         order: Order::Any,
         ..bed.waiter(&key, &b.profile(), Duration::from_secs(1))
     };
@@ -184,7 +184,7 @@ pub async fn shared_waiters_do_not_pass_an_exclusive_one(bed: &Bed) {
     let profile = a.profile();
     needs_queue(&profile);
     let key = bed.key();
-    let shared = |place| AcquireRequest {
+    let shared = |place| Attempt {
         mode: Mode::Shared,
         place,
         ..bed.attempt(&key, &profile)
@@ -210,7 +210,7 @@ pub async fn shared_heads_are_served_together(bed: &Bed) {
     let profile = a.profile();
     needs_queue(&profile);
     let (key, hold, token) = bed.held_by(&a).await;
-    let waiting = |mode, age| AcquireRequest {
+    let waiting = |mode, age| Attempt {
         mode,
         place: waits(Duration::from_millis(age)),
         ..bed.attempt(&key, &profile)

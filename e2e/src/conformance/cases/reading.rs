@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use pawl_lock::{
     FencingToken, Key,
-    backend::{AcquireRequest, FenceVerdict, Renewed},
+    backend::{Attempt, FenceVerdict, Renewed},
     lease::Mode,
 };
 
@@ -19,7 +19,7 @@ pub async fn inspect_shows_holders_and_waiters(bed: &Bed) {
     let key = bed.key();
     let seen = a.inspect(&key).await;
     assert!(seen.holders.is_empty() && seen.waiters == 0, "{seen:?}");
-    let shared = |name| AcquireRequest {
+    let shared = |name| Attempt {
         mode: Mode::Shared,
         owner: owner(name),
         ..bed.attempt(&key, &a.profile())
@@ -60,7 +60,7 @@ pub async fn renewal_shows_the_new_owner(bed: &Bed) {
     let [a, b] = bed.sidecars().await;
     for mode in [Mode::Exclusive, Mode::Shared] {
         let key = bed.key();
-        let hold = AcquireRequest {
+        let hold = Attempt {
             mode,
             owner: owner("before"),
             ..bed.attempt(&key, &a.profile())
@@ -82,7 +82,7 @@ pub async fn renewal_shows_the_new_owner(bed: &Bed) {
 pub async fn busy_shows_the_holder(bed: &Bed) {
     let [a, b] = bed.sidecars().await;
     let key = bed.key();
-    let hold = AcquireRequest {
+    let hold = Attempt {
         owner: owner("the holder"),
         ..bed.attempt(&key, &a.profile())
     };

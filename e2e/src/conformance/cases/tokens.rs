@@ -2,7 +2,7 @@
 
 use pawl_lock::{
     BackendToken,
-    backend::{AcquireRequest, RenewRequest, Renewed},
+    backend::{Attempt, RenewRequest, Renewed},
     lease::Mode,
 };
 
@@ -16,7 +16,7 @@ pub async fn asking_again_has_the_same_token(bed: &Bed) {
     let [a, b] = bed.sidecars().await;
     for mode in [Mode::Exclusive, Mode::Shared] {
         let key = bed.key();
-        let hold = AcquireRequest {
+        let hold = Attempt {
             mode,
             ..bed.attempt(&key, &a.profile())
         };
@@ -59,7 +59,7 @@ pub async fn tokens_climb_across_sidecars_and_expiry(bed: &Bed) {
             .token;
         climbs(token);
         a.release(&hold, token).await;
-        let dying = AcquireRequest {
+        let dying = Attempt {
             ttl: ttl(SHORT.max(b.profile().min_ttl.as_duration())),
             ..bed.attempt(&key, &b.profile())
         };
@@ -74,7 +74,7 @@ pub async fn shared_tokens_are_unique_and_climb(bed: &Bed) {
     let mut last = None;
     for _ in 0..10 {
         for sidecar in [&a, &b] {
-            let hold = AcquireRequest {
+            let hold = Attempt {
                 mode: Mode::Shared,
                 ..bed.attempt(&key, &a.profile())
             };
@@ -91,7 +91,7 @@ pub async fn a_renewal_brings_a_new_token(bed: &Bed) {
     let [a, b] = bed.sidecars().await;
     for mode in [Mode::Shared, Mode::Exclusive] {
         let key = bed.key();
-        let of = |sidecar: &Sidecar| AcquireRequest {
+        let of = |sidecar: &Sidecar| Attempt {
             mode,
             ..bed.attempt(&key, &sidecar.profile())
         };

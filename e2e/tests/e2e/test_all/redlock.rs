@@ -12,7 +12,7 @@ use pawl_lock::{
     Backend, BackendError, BackendToken, Deadline, FencingToken, HoldId, Key, Namespace, Owner,
     PolicyName, Ttl,
     backend::{
-        AbandonRequest, Abandoned, AcquireRequest, Acquired, FenceVerdict, Granted, Outcome,
+        AbandonRequest, Abandoned, Acquired, Attempt, FenceVerdict, Granted, Outcome,
         ReleaseRequest, RenewRequest, Renewed,
     },
     lease::{Mode, Order},
@@ -54,8 +54,8 @@ async fn configured(config: RedlockConfig) -> Arc<Redlock> {
     Arc::new(backend)
 }
 
-fn attempt(ttl: Duration) -> AcquireRequest {
-    AcquireRequest {
+fn attempt(ttl: Duration) -> Attempt {
+    Attempt {
         key: Key::try_new("key/a").unwrap(),
         hold: HoldId::from_bits(rand::random()),
         mode: Mode::Exclusive,
@@ -68,18 +68,18 @@ fn attempt(ttl: Duration) -> AcquireRequest {
     }
 }
 
-async fn ask(backend: &Redlock, request: &AcquireRequest) -> Result<Acquired, BackendError> {
+async fn ask(backend: &Redlock, request: &Attempt) -> Result<Acquired, BackendError> {
     Backend::acquire(backend, request).await
 }
 
-async fn take(backend: &Redlock, request: &AcquireRequest) -> Granted {
+async fn take(backend: &Redlock, request: &Attempt) -> Granted {
     match ask(backend, request).await {
         Ok(Acquired::Granted(granted)) => granted,
         other => panic!("it is not granted: {other:?}"),
     }
 }
 
-async fn let_go(backend: &Redlock, of: &AcquireRequest, granted: Granted) -> bool {
+async fn let_go(backend: &Redlock, of: &Attempt, granted: Granted) -> bool {
     let release = ReleaseRequest {
         key: of.key.clone(),
         hold: of.hold,
@@ -91,7 +91,7 @@ async fn let_go(backend: &Redlock, of: &AcquireRequest, granted: Granted) -> boo
     released.unwrap().was_owner
 }
 
-async fn renew(backend: &Redlock, of: &AcquireRequest, granted: Granted) -> Renewed {
+async fn renew(backend: &Redlock, of: &Attempt, granted: Granted) -> Renewed {
     let renew = RenewRequest {
         is_token_wanted: false,
         is_confirming: false,
@@ -238,7 +238,7 @@ async fn three_of_five_nodes_down_are_an_error_at_once() {
 async fn an_attempt_at_hung_servers_is_settled_by_a_majority() {
     let nodes = RedisNodes::start(5);
     let a = backend(nodes.urls(), Duration::from_millis(100)).await;
-    let abandon = |of: &AcquireRequest| AbandonRequest {
+    let abandon = |of: &Attempt| AbandonRequest {
         key: of.key.clone(),
         hold: of.hold,
         mode: of.mode,
@@ -347,7 +347,7 @@ async fn a_cold_cycle_is_two_commands_a_node() {
         let _: String = node.run(&["CONFIG", "RESETSTAT"]);
     }
     for n in 0..50 {
-        let hold = AcquireRequest {
+        let hold = Attempt {
             key: Key::try_new(&format!("fresh/{n}")).unwrap(),
             ..attempt(Duration::from_secs(60))
         };

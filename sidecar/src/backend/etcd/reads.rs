@@ -16,10 +16,10 @@ use crate::backend::joint::{self, Joint};
 /// The most reads of a transaction. etcd accepts 128 operations by default.
 const MAX_JOINED: usize = 128;
 
-type Answer = Result<(Option<Header>, RangeResponse), BackendError>;
+type Read = Result<(Option<Header>, RangeResponse), BackendError>;
 
 /// The reads that wait to be sent.
-pub(super) struct Reads(Joint<RangeRequest, Answer>);
+pub(super) struct Reads(Joint<RangeRequest, Read>);
 
 impl Reads {
     pub(super) const fn new() -> Self {
@@ -32,7 +32,7 @@ impl Reads {
         connections: &Connections,
         link: &Arc<Link>,
         range: RangeRequest,
-    ) -> Answer {
+    ) -> Read {
         let (connections, link) = (connections.clone(), Arc::clone(link));
         let answer = self.0.ask(range, |ranges| async move {
             read_all(&connections, &link, ranges).await
@@ -46,7 +46,7 @@ async fn read_all(
     connections: &Connections,
     link: &Arc<Link>,
     ranges: Vec<RangeRequest>,
-) -> Vec<Answer> {
+) -> Vec<Read> {
     let count = ranges.len();
     if count > 1 {
         match read_together(connections, link, ranges.clone()).await {
@@ -68,7 +68,7 @@ async fn read_together(
     connections: &Connections,
     link: &Arc<Link>,
     ranges: Vec<RangeRequest>,
-) -> Result<Vec<Answer>, BackendError> {
+) -> Result<Vec<Read>, BackendError> {
     let reads = ranges.into_iter().map(Op::Range).collect();
     let request = transaction(Vec::new(), reads, Vec::new());
     let answer: TxnResponse = connections.call_on(link, TXN, request).await?;

@@ -15,10 +15,10 @@ pub(super) const SKEW: i64 = 60_000;
 
 /// The state of the cluster, by its answers.
 #[derive(Default)]
-pub(super) struct Trust(Mutex<State>);
+pub(super) struct Trust(Mutex<Observed>);
 
 #[derive(Default)]
-struct State {
+struct Observed {
     cluster: u64,
     revision: i64,
     /// No hold is granted before, because the cluster was restored from an older state.
@@ -48,7 +48,7 @@ impl Trust {
         let mut state = self.state();
         let is_other = state.cluster != 0 && state.cluster != header.cluster_id;
         if is_other || header.revision < floor {
-            *state = State {
+            *state = Observed {
                 cluster: header.cluster_id,
                 revision: header.revision,
                 closed_until: now.saturating_add(longest),
@@ -115,7 +115,7 @@ impl Trust {
         Some(wall.saturating_add(passed))
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
+    fn state(&self) -> MutexGuard<'_, Observed> {
         self.0.lock()
     }
 }

@@ -17,10 +17,10 @@ const LONGEST_WAIT: Duration = Duration::from_mins(1);
 
 /// A rate limit that also respects the server's `Retry-After`. All backends of a process share it. Cheap to clone.
 #[derive(Clone, Default)]
-pub struct Budget(Arc<State>);
+pub struct Budget(Arc<Allowance>);
 
 #[derive(Default)]
-struct State {
+struct Allowance {
     /// When the next attempt is due. Attempts wait for the mutex in the order of their arrival.
     due: tokio::sync::Mutex<Instant>,
     /// When the server last asked for a pause, and its length.

@@ -5,7 +5,7 @@ use std::time::Duration;
 use pawl_lock::{
     BackendError, BackendToken, FencingToken, Instant, Key,
     backend::{
-        AbandonRequest, AcquireRequest, Acquired, Busy, FenceVerdict, Granted, Holder, Inspection,
+        AbandonRequest, Acquired, Attempt, Busy, FenceVerdict, Granted, Holder, Inspection,
         ReleaseRequest, Released, Wanted,
     },
     lease::{Mode, Order},
@@ -84,12 +84,12 @@ impl Call {
 /// So a call that is sent late, for example by a process that was suspended, is refused.
 #[derive(Clone)]
 pub(super) struct Timed {
-    pub(super) request: AcquireRequest,
+    pub(super) request: Attempt,
     pub(super) not_after: Instant,
 }
 
 impl Timed {
-    pub(super) fn new(request: &AcquireRequest, now: Instant) -> Self {
+    pub(super) fn new(request: &Attempt, now: Instant) -> Self {
         Self {
             request: request.clone(),
             not_after: now.saturating_add(request.ttl.as_duration()),

@@ -12,7 +12,7 @@ use std::{
 use parking_lot::Mutex;
 use pawl_lock::{BackendError, HoldId, Instant, Ttl};
 
-use super::{config::PostgresConfig, errors::Failure, held::Held, history::History};
+use super::{config::PostgresConfig, errors::Failure, held::OwnHolds, history::History};
 use crate::backend::{patience::Patience, sink::EventSink};
 
 /// How long a connection may be silent at most. It is longer than [`MAX_LOCK_WAIT`], and than a slow commit.
@@ -36,7 +36,7 @@ pub(super) struct Common {
     pub(super) made_us: Mutex<Option<i64>>,
     /// The number of sessions that were opened.
     pub(super) sessions: AtomicU64,
-    pub(super) held: Held,
+    pub(super) held: OwnHolds,
     /// The attempts whose call was repeated, and until when the first one may still be granted. After a release it would lock
     /// the key without an owner, so their holds are abandoned instead.
     pub(super) repeated: Mutex<HashMap<HoldId, Instant>>,
@@ -53,7 +53,7 @@ impl Common {
             has_schema: AtomicBool::new(false),
             made_us: Mutex::default(),
             sessions: AtomicU64::new(0),
-            held: Held::default(),
+            held: OwnHolds::default(),
             repeated: Mutex::default(),
             config,
         };

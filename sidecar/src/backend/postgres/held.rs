@@ -5,7 +5,7 @@ use std::collections::HashMap;
 use parking_lot::Mutex;
 use pawl_lock::{
     HoldId, Instant, Key, Owner, Ttl,
-    backend::{AcquireRequest, RenewRequest},
+    backend::{Attempt, RenewRequest},
     lease::Mode,
 };
 use tokio::sync::Notify;
@@ -15,7 +15,7 @@ pub(super) type Pulse = i64;
 
 /// The holds of this sidecar.
 #[derive(Default)]
-pub(super) struct Held {
+pub(super) struct OwnHolds {
     holds: Mutex<Holds>,
     /// Notified when a hold begins or ends.
     pub(super) changed: Notify,
@@ -43,8 +43,8 @@ struct Hold {
 /// A hold that `pg_locks` shows.
 pub(super) type Shown = (Key, Mode);
 
-impl Held {
-    pub(super) fn granted(&self, request: &AcquireRequest, now: Instant) {
+impl OwnHolds {
+    pub(super) fn granted(&self, request: &Attempt, now: Instant) {
         let mut holds = self.holds.lock();
         let hold = holds.entry(request.hold, &request.key, request.mode, now);
         hold.extend(request.ttl, now);

@@ -7,7 +7,7 @@
 
 use pawl_lock::{
     BackendError, Ttl,
-    backend::{AbandonRequest, AcquireRequest, Acquired, Outcome, ReleaseRequest, Released},
+    backend::{AbandonRequest, Acquired, Attempt, Outcome, ReleaseRequest, Released},
     lease::Mode,
 };
 
@@ -37,7 +37,7 @@ impl Holds {
         }
     }
 
-    pub(super) async fn acquire(&self, request: &AcquireRequest) -> Result<Acquired, BackendError> {
+    pub(super) async fn acquire(&self, request: &Attempt) -> Result<Acquired, BackendError> {
         let common = &self.link.dial().common;
         self.link.note(request.ttl.as_duration());
         let attempt = Timed::new(request, common.now());
@@ -120,7 +120,7 @@ impl Common {
     /// which is abandoned in any case.
     fn settle(
         &self,
-        request: &AcquireRequest,
+        request: &Attempt,
         acquired: Result<Acquired, BackendError>,
     ) -> Result<Acquired, BackendError> {
         match acquired {

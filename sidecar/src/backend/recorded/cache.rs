@@ -9,12 +9,12 @@ use parking_lot::{Mutex, MutexGuard};
 use pawl_kit::clock::Clock;
 use pawl_lock::{
     HoldId, Instant, Key,
-    backend::{AcquireRequest, BackendEvent, RenewRequest, Wanted},
+    backend::{Attempt, BackendEvent, RenewRequest, Wanted},
     lease::Mode,
     observation::Observations,
     record::{
         Claim, Draft, Form as _, MAX_CLAIMS, Need, NoRoom, Record, Unreadable, Version, View,
-        pulse::{Beat, PulseId, Pulses, State as Pulse},
+        pulse::{Beat, PulseId, Pulses, Sighting as Pulse},
     },
 };
 use tokio::sync::Notify;
@@ -39,14 +39,14 @@ pub struct Cache {
     pub(super) sink: Arc<EventSink>,
     /// Random numbers, which a simulation repeats.
     pub(super) random: fn() -> u64,
-    state: Mutex<State>,
+    state: Mutex<Known>,
     /// Notified when a watch begins or ends earlier than was planned.
     watches: Notify,
     has_watches: bool,
 }
 
 #[derive(Default)]
-struct State {
+struct Known {
     locks: HashMap<Key, Lock>,
     pulses: Pulses,
     watches: Watches,
@@ -79,7 +79,7 @@ struct Lock {
 /// A hold or a place of this process.
 struct OwnClaim {
     id: HoldId,
-    part: Part,
+    part: Role,
     /// [`Record::revision`] when it was last confirmed; 0 while the first call is under way.
     revision: u64,
     /// When it is given up, because the slot makes no more calls for it.
@@ -91,8 +91,8 @@ struct OwnClaim {
     may_have_pulse: bool,
 }
 
-enum Part {
-    Place(Box<AcquireRequest>),
+enum Role {
+    Place(Box<Attempt>),
     Hold { mode: Mode, session: u64 },
     Released,
 }
@@ -147,7 +147,7 @@ impl Cache {
     ) -> Result<Decided<T>, NoRoom> {
         let mut state = self.state();
         state.make_room(key);
-        let State { locks, pulses, .. } = &mut *state;
+        let Known { locks, pulses, .. } = &mut *state;
         let lock = locks.entry(key.clone()).or_default();
         let record = known.map(|known| known.record.clone());
         let view = moment.view(&lock.seen, pulses);
@@ -218,7 +218,7 @@ impl Cache {
     }
 
     /// Notes an attempt before it asks for a place, because the key may be given to it before the answer arrives.
-    pub(super) fn asks(&self, request: &AcquireRequest) {
+    pub(super) fn asks(&self, request: &Attempt) {
         let mut state = self.state();
         state.make_room(&request.key);
         let lock = state.locks.entry(request.key.clone()).or_default();
@@ -228,13 +228,13 @@ impl Cache {
     }
 
     /// Notes the answer to an attempt: a hold whose session is returned, or a place.
-    pub(super) fn holds(&self, request: &AcquireRequest, revision: u64) -> u64 {
+    pub(super) fn holds(&self, request: &Attempt, revision: u64) -> u64 {
         let mut state = self.state();
         let next = state.sessions + 1;
         let lock = state.locks.entry(request.key.clone()).or_default();
         let session = match lock.take(request.hold) {
             Some(OwnClaim {
-                part: Part::Hold { session, .. },
+                part: Role::Hold { session, .. },
                 ..
             }) => session,
             _ => next,
@@ -242,7 +242,7 @@ impl Cache {
         let mode = request.mode;
         lock.own.push(OwnClaim {
             id: request.hold,
-            part: Part::Hold { mode, session },
+            part: Role::Hold { mode, session },
             revision,
             until: self.clock.now().saturating_add(request.ttl.as_duration()),
             may_have_pulse: false,
@@ -255,7 +255,7 @@ impl Cache {
     }
 
     /// Notes that an attempt has a place, or none.
-    pub(super) fn waits(&self, request: &AcquireRequest, revision: u64) {
+    pub(super) fn waits(&self, request: &Attempt, revision: u64) {
         let mut state = self.state();
         let lock = state.locks.entry(request.key.clone()).or_default();
         lock.take(request.hold);
@@ -278,7 +278,7 @@ impl Cache {
 
     /// Notes that a hold is lost or about to be released. It stays known until its claim is removed, because a pulse may extend it.
     pub(super) fn releases(&self, key: &Key, hold: HoldId) {
-        self.change_own(key, hold, |own| own.part = Part::Released);
+        self.change_own(key, hold, |own| own.part = Role::Released);
     }
 
     /// Notes that a pulse may extend a hold from now on. The hold is released when it was not renewed for its ttl and its lock delay.
@@ -461,12 +461,12 @@ impl Cache {
     }
 
     /// Plans the watch of a key's record after its use has changed.
-    fn plan(&self, state: &mut State, key: &Key) {
+    fn plan(&self, state: &mut Known, key: &Key) {
         if !self.has_watches {
             return;
         }
         let now = self.clock.now();
-        let State { locks, watches, .. } = state;
+        let Known { locks, watches, .. } = state;
         let Some(lock) = locks.get(key) else {
             return;
         };
@@ -491,7 +491,7 @@ impl Cache {
         self.state().watches.is_wanted(name)
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
+    fn state(&self) -> MutexGuard<'_, Known> {
         self.state.lock()
     }
 }

@@ -5,8 +5,8 @@ use std::{fmt::Display, time::Duration};
 use pawl_lock::{
     BackendError, BackendToken, FencingToken, HoldId, Key, Owner, Ttl,
     backend::{
-        AbandonRequest, Abandoned, AcquireRequest, Acquired, FenceVerdict, Inspection, Place,
-        Released, RenewRequest, Renewed,
+        AbandonRequest, Abandoned, Acquired, Attempt, FenceVerdict, Inspection, Place, Released,
+        RenewRequest, Renewed,
     },
     lease::{Mode, Order},
 };
@@ -100,7 +100,7 @@ impl Calls {
     }
 
     /// Adds the arguments of an attempt: its claim, its terms, and the token that the caller proposes.
-    fn attempt(&self, script: &mut Invocation, request: &AcquireRequest, proposed: Option<u64>) {
+    fn attempt(&self, script: &mut Invocation, request: &Attempt, proposed: Option<u64>) {
         let claim = self.claim(request.mode, request.ttl, request.hold, &request.owner);
         script.arg(format_args!("{} {claim}", u8::from(request.may_idle)));
         let order = match request.order {
@@ -123,7 +123,7 @@ impl Calls {
     pub(in crate::backend) async fn acquire(
         &self,
         connection: &Connection,
-        request: &AcquireRequest,
+        request: &Attempt,
         proposed: Option<u64>,
     ) -> Result<Acquired, BackendError> {
         let mut script = self.on(&ACQUIRE, &[request.key.as_str()]);
@@ -169,7 +169,7 @@ impl Calls {
         &self,
         connection: &Connection,
         (key, hold): (&Key, HoldId),
-        next: Option<&AcquireRequest>,
+        next: Option<&Attempt>,
         proposed: Option<u64>,
     ) -> Result<Released, BackendError> {
         let mut script = self.on(&RELEASE, &[key.as_str()]);
@@ -185,7 +185,7 @@ impl Calls {
     pub(in crate::backend) async fn take_back(
         &self,
         connection: &Connection,
-        request: &AcquireRequest,
+        request: &Attempt,
     ) -> Result<(), BackendError> {
         let mut script = self.on(&TAKE_BACK, &[request.key.as_str()]);
         connection.invoke(script.arg(request.hold)).await.map(drop)

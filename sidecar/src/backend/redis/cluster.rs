@@ -23,8 +23,8 @@ use parking_lot::Mutex;
 use pawl_lock::{
     Backend, BackendError, FencingToken, Key,
     backend::{
-        AbandonRequest, Abandoned, AcquireRequest, Acquired, Category, Events, FenceVerdict,
-        Finding, Inspection, Outcome, Profile, ReleaseRequest, Released, RenewRequest, Renewed,
+        AbandonRequest, Abandoned, Acquired, Attempt, Category, Events, FenceVerdict, Finding,
+        Inspection, Outcome, Profile, ReleaseRequest, Released, RenewRequest, Renewed,
     },
 };
 use tokio::{
@@ -306,7 +306,7 @@ impl RedisCluster {
         }
     }
 
-    async fn acquire(&self, request: &AcquireRequest) -> Result<Acquired, BackendError> {
+    async fn acquire(&self, request: &Attempt) -> Result<Acquired, BackendError> {
         self.at_owner(&request.key, move |node| async move {
             node.acquire(request).await
         })

@@ -8,7 +8,7 @@ use futures::{
 };
 use pawl_lock::{
     BackendError, BackendToken, HoldId, Instant, Key, Ttl,
-    backend::{AcquireRequest, Acquired, Category, Granted, Outcome, ReleaseRequest, Released},
+    backend::{Acquired, Attempt, Category, Granted, Outcome, ReleaseRequest, Released},
     quorum::{Verdict, is_worth},
 };
 use tokio::{sync::oneshot, time::timeout};
@@ -35,7 +35,7 @@ struct Cast {
 pub(super) async fn attempt(
     nodes: &Arc<Nodes>,
     release: Option<ReleaseRequest>,
-    request: &AcquireRequest,
+    request: &Attempt,
 ) -> Result<Released, BackendError> {
     let start = nodes.clock.now();
     let proposed = nodes.proposed();
@@ -109,7 +109,7 @@ async fn cast(
     nodes: Arc<Nodes>,
     index: usize,
     release: Option<Arc<ReleaseRequest>>,
-    request: Arc<AcquireRequest>,
+    request: Arc<Attempt>,
     proposed: u64,
 ) -> (usize, Cast) {
     let node = nodes.node(index);
@@ -164,7 +164,7 @@ async fn cast(
 async fn settle(
     nodes: &Arc<Nodes>,
     start: Instant,
-    request: &Arc<AcquireRequest>,
+    request: &Arc<Attempt>,
     tally: &Tally,
 ) -> Result<BackendToken, Failed> {
     let token = match tally.verdict() {
@@ -198,7 +198,7 @@ pub(super) struct Claim {
 }
 
 impl Claim {
-    fn of(request: &AcquireRequest) -> Self {
+    fn of(request: &Attempt) -> Self {
         Self {
             key: request.key.clone(),
             hold: request.hold,
@@ -252,7 +252,7 @@ pub(super) async fn agree(
 
 /// Lets the slow nodes grant what a majority has granted, in the background. Nodes that exceed their time are marked, because the
 /// call may take effect there at any later time.
-fn finish<F>(nodes: &Arc<Nodes>, mut rest: Answers<F>, tally: &Tally, request: &AcquireRequest)
+fn finish<F>(nodes: &Arc<Nodes>, mut rest: Answers<F>, tally: &Tally, request: &Attempt)
 where
     F: Future<Output = (usize, Cast)> + Send + 'static,
 {
@@ -281,7 +281,7 @@ where
 /// all nodes that granted have confirmed it. The attempt does not count at a node that has not.
 async fn undo<F>(
     nodes: &Arc<Nodes>,
-    request: &Arc<AcquireRequest>,
+    request: &Arc<Attempt>,
     tally: &Tally,
     silent: Vec<usize>,
     mut rest: Answers<F>,
@@ -334,7 +334,7 @@ where
 }
 
 /// Undoes the grant of one node, and returns whether the node confirmed it.
-async fn take_back(nodes: &Nodes, index: usize, request: &AcquireRequest) -> bool {
+async fn take_back(nodes: &Nodes, index: usize, request: &Attempt) -> bool {
     let node = nodes.node(index);
     let taken = async {
         let connection = node.connection().await?;

@@ -11,9 +11,9 @@ const HEARD_WITHIN: Duration = Duration::from_mins(5);
 
 /// The longest ttl of any lease: `lease.maxTtl`. A smaller value takes effect once the leases of the earlier policy have ended,
 /// because a node that restarts meanwhile may forget one of them.
-pub(super) struct LongestTtl(Mutex<State>);
+pub(super) struct LongestTtl(Mutex<Ttls>);
 
-struct State {
+struct Ttls {
     now: Ttl,
     /// An earlier, longer value, and until when leases with it may exist.
     before: Option<(Ttl, Instant)>,
@@ -21,7 +21,7 @@ struct State {
 
 impl LongestTtl {
     pub(super) const fn new(max_ttl: Ttl) -> Self {
-        Self(Mutex::new(State {
+        Self(Mutex::new(Ttls {
             now: max_ttl,
             before: None,
         }))
@@ -38,7 +38,7 @@ impl LongestTtl {
     }
 }
 
-impl State {
+impl Ttls {
     fn set(&mut self, max_ttl: Ttl, now: Instant) {
         let longest = self.get(now);
         self.now = max_ttl;
@@ -65,7 +65,7 @@ mod tests {
     fn a_smaller_one_counts_when_older_leases_are_over() {
         let ttl = |seconds| Ttl::try_new(Duration::from_secs(seconds)).unwrap();
         let start = Instant::now();
-        let mut longest = State {
+        let mut longest = Ttls {
             now: ttl(600),
             before: None,
         };

@@ -22,11 +22,11 @@ const MAX_DOUBTS: usize = 10_000;
 /// One node.
 pub(super) struct Node {
     link: Link,
-    state: Mutex<State>,
+    state: Mutex<LateCalls>,
 }
 
 #[derive(Default)]
-struct State {
+struct LateCalls {
     /// Attempts that do not count at this node: a command that undoes their grant is under way, and might undo a later grant of
     /// the same attempt.
     doubts: HashMap<HoldId, Doubt>,
@@ -168,7 +168,7 @@ impl Node {
             .is_some_and(|until| until > Instant::now())
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
+    fn state(&self) -> MutexGuard<'_, LateCalls> {
         self.state.lock()
     }
 }

@@ -23,7 +23,7 @@ use pawl_kit::{
 use pawl_lock::{
     Backend, BackendError, FencingToken, Key, Owner,
     backend::{
-        AbandonRequest, Abandoned, AcquireRequest, Acquired, BackendFuture, Category, Events,
+        AbandonRequest, Abandoned, Acquired, Attempt, BackendFuture, Category, Events,
         FenceVerdict, Finding, Inspection, Outcome, Profile, ReleaseRequest, Released,
         RenewRequest, Renewed,
     },
@@ -147,7 +147,7 @@ impl Backend for Scripted {
     fn profile(&self) -> Profile {
         self.memory.profile()
     }
-    fn acquire<'a>(&'a self, request: &'a AcquireRequest) -> BackendFuture<'a, Acquired> {
+    fn acquire<'a>(&'a self, request: &'a Attempt) -> BackendFuture<'a, Acquired> {
         self.script
             .play(Operation::Acquire, || self.memory.acquire(request))
     }

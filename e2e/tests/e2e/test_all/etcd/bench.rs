@@ -10,8 +10,8 @@ use pawl_kit::{clock::Clock, secrets::Secret};
 use pawl_lock::{
     Backend, BackendError, HoldId, Key, Owner, Ttl,
     backend::{
-        AbandonRequest, AcquireRequest, Acquired, BackendEvent, Events, Granted, Place,
-        ReleaseRequest, RenewRequest, Renewed,
+        AbandonRequest, Acquired, Attempt, BackendEvent, Events, Granted, Place, ReleaseRequest,
+        RenewRequest, Renewed,
     },
     lease::{Mode, Order},
 };
@@ -61,8 +61,8 @@ pub(crate) fn login(username: &str, password: &str) -> Login {
     }
 }
 
-pub(crate) fn attempt(ttl: u64) -> AcquireRequest {
-    AcquireRequest {
+pub(crate) fn attempt(ttl: u64) -> Attempt {
+    Attempt {
         key: Key::try_new("key/a").unwrap(),
         hold: HoldId::from_bits(rand::random()),
         mode: Mode::Exclusive,
@@ -76,8 +76,8 @@ pub(crate) fn attempt(ttl: u64) -> AcquireRequest {
 }
 
 /// An attempt with a place in the queue.
-pub(crate) fn waiting(ttl: u64) -> AcquireRequest {
-    AcquireRequest {
+pub(crate) fn waiting(ttl: u64) -> Attempt {
+    Attempt {
         place: Some(Place {
             age: Duration::ZERO,
             keep: Duration::from_secs(3),
@@ -88,12 +88,12 @@ pub(crate) fn waiting(ttl: u64) -> AcquireRequest {
 }
 
 /// The same for another key.
-pub(crate) fn on_key(name: &str, request: AcquireRequest) -> AcquireRequest {
+pub(crate) fn on_key(name: &str, request: Attempt) -> Attempt {
     let key = Key::try_new(name).unwrap();
-    AcquireRequest { key, ..request }
+    Attempt { key, ..request }
 }
 
-pub(crate) fn release(of: &AcquireRequest, granted: Granted) -> ReleaseRequest {
+pub(crate) fn release(of: &Attempt, granted: Granted) -> ReleaseRequest {
     ReleaseRequest {
         key: of.key.clone(),
         hold: of.hold,
@@ -103,7 +103,7 @@ pub(crate) fn release(of: &AcquireRequest, granted: Granted) -> ReleaseRequest {
     }
 }
 
-pub(crate) fn abandonment(of: &AcquireRequest) -> AbandonRequest {
+pub(crate) fn abandonment(of: &Attempt) -> AbandonRequest {
     AbandonRequest {
         key: of.key.clone(),
         hold: of.hold,
@@ -132,24 +132,24 @@ impl Sidecar {
         }
     }
 
-    pub(crate) async fn ask(&self, request: &AcquireRequest) -> Result<Acquired, BackendError> {
+    pub(crate) async fn ask(&self, request: &Attempt) -> Result<Acquired, BackendError> {
         let asked = timeout(PATIENCE, Backend::acquire(&*self.backend, request)).await;
         asked.expect("acquire is answered")
     }
 
-    pub(crate) async fn take(&self, request: &AcquireRequest) -> Granted {
+    pub(crate) async fn take(&self, request: &Attempt) -> Granted {
         match self.ask(request).await {
             Ok(Acquired::Granted(granted)) => granted,
             other => panic!("not granted: {other:?}"),
         }
     }
 
-    pub(crate) async fn refused(&self, request: &AcquireRequest) {
+    pub(crate) async fn refused(&self, request: &Attempt) {
         let asked = self.ask(request).await;
         assert!(matches!(asked, Ok(Acquired::Busy(_))), "{asked:?}");
     }
 
-    pub(crate) async fn fails(&self, request: &AcquireRequest) -> BackendError {
+    pub(crate) async fn fails(&self, request: &Attempt) -> BackendError {
         match self.ask(request).await {
             Err(error) => error,
             Ok(acquired) => panic!("it does not fail: {acquired:?}"),
@@ -157,7 +157,7 @@ impl Sidecar {
     }
 
     /// Asks until it is granted, over errors.
-    pub(crate) async fn take_in_the_end(&self, request: &AcquireRequest) -> Granted {
+    pub(crate) async fn take_in_the_end(&self, request: &Attempt) -> Granted {
         let start = Instant::now();
         loop {
             let asked = timeout(Duration::from_secs(1), self.ask(request)).await;
@@ -171,7 +171,7 @@ impl Sidecar {
 
     pub(crate) async fn renew(
         &self,
-        of: &AcquireRequest,
+        of: &Attempt,
         granted: Granted,
     ) -> Result<Renewed, BackendError> {
         let request = RenewRequest {
@@ -188,7 +188,7 @@ impl Sidecar {
         renewed.expect("renew is answered")
     }
 
-    pub(crate) async fn let_go(&self, of: &AcquireRequest, granted: Granted) {
+    pub(crate) async fn let_go(&self, of: &Attempt, granted: Granted) {
         let released = Backend::release(&*self.backend, &release(of, granted)).await;
         assert!(released.unwrap().was_owner);
     }

@@ -9,7 +9,7 @@ use pawl_e2e::server::{
 };
 use pawl_lock::{
     Backend, Key,
-    backend::{Abandoned, AcquireRequest, Acquired, Category, Renewed},
+    backend::{Abandoned, Acquired, Attempt, Category, Renewed},
 };
 use pawl_sidecar::backend::etcd::EtcdConfig;
 use serde_json::{Value, json};
@@ -58,7 +58,7 @@ async fn a_forgotten_attempt_ends_and_a_live_hold_does_not() {
     let proxy = Proxy::start(server.port()).await;
     let a = Sidecar::at(format!("http://127.0.0.1:{}", proxy.port()));
     let b = Sidecar::at(server.url());
-    let kept = AcquireRequest {
+    let kept = Attempt {
         key: Key::try_new("kept").unwrap(),
         ..attempt(2)
     };
@@ -78,7 +78,7 @@ async fn a_forgotten_attempt_ends_and_a_live_hold_does_not() {
         assert!(start.elapsed() < PATIENCE * 2, "the key is never free");
         sleep(Duration::from_millis(300)).await;
     }
-    let other = AcquireRequest {
+    let other = Attempt {
         hold: attempt(2).hold,
         ..kept
     };

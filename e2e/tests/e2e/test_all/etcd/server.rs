@@ -111,7 +111,7 @@ async fn a_cluster_without_space_changes_no_record() {
     assert!(findings.iter().any(is_full), "{findings:?}");
     let error = a.renew(&hold, granted).await.unwrap_err();
     assert_eq!(error.category(), Category::Full, "{error}");
-    let other = pawl_lock::backend::AcquireRequest {
+    let other = pawl_lock::backend::Attempt {
         key: pawl_lock::Key::try_new("other").unwrap(),
         ..attempt(60)
     };

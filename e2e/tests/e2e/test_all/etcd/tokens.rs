@@ -6,7 +6,7 @@ use futures::future::join_all;
 use pawl_e2e::server::etcd::EtcdServer;
 use pawl_lock::{
     Key,
-    backend::{AcquireRequest, BackendEvent, Category, Renewed},
+    backend::{Attempt, BackendEvent, Category, Renewed},
 };
 use pawl_sidecar::backend::etcd::EtcdConfig;
 use tempfile::TempDir;
@@ -97,7 +97,7 @@ async fn calls_that_find_an_old_token_share_a_login() {
     });
     let mut holds = Vec::new();
     for number in 0..HOLDS {
-        let hold = AcquireRequest {
+        let hold = Attempt {
             key: Key::try_new(&format!("held/{number}")).unwrap(),
             ..attempt(60)
         };

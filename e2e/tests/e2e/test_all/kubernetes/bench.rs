@@ -14,8 +14,8 @@ use pawl_e2e::server::kubernetes::{Access, Account, Front, KubernetesServer};
 use pawl_lock::{
     BackendToken, HoldId, Key, Namespace, Owner, PolicyName, Ttl,
     backend::{
-        AcquireRequest, Acquired, Backend, BackendEvent, Busy, Events, ReleaseRequest,
-        RenewRequest, Renewed,
+        Acquired, Attempt, Backend, BackendEvent, Busy, Events, ReleaseRequest, RenewRequest,
+        Renewed,
     },
     lease::{Mode, Order},
 };
@@ -151,21 +151,21 @@ impl Sidecar {
         }
     }
 
-    pub(crate) async fn take(&self, request: &AcquireRequest) -> BackendToken {
+    pub(crate) async fn take(&self, request: &Attempt) -> BackendToken {
         match self.backend.acquire(request).await.unwrap() {
             Acquired::Granted(granted) => granted.token,
             Acquired::Busy(busy) => panic!("{busy:?}"),
         }
     }
 
-    pub(crate) async fn refused(&self, request: &AcquireRequest) -> Busy {
+    pub(crate) async fn refused(&self, request: &Attempt) -> Busy {
         match self.backend.acquire(request).await.unwrap() {
             Acquired::Busy(busy) => busy,
             Acquired::Granted(granted) => panic!("{granted:?}"),
         }
     }
 
-    pub(crate) async fn take_in_the_end(&self, request: &AcquireRequest) -> BackendToken {
+    pub(crate) async fn take_in_the_end(&self, request: &Attempt) -> BackendToken {
         let start = Instant::now();
         loop {
             match self.backend.acquire(request).await {
@@ -176,11 +176,11 @@ impl Sidecar {
         }
     }
 
-    pub(crate) async fn renew(&self, request: &AcquireRequest, token: BackendToken) -> Renewed {
+    pub(crate) async fn renew(&self, request: &Attempt, token: BackendToken) -> Renewed {
         self.backend.renew(&renewal(request, token)).await.unwrap()
     }
 
-    pub(crate) async fn release(&self, request: &AcquireRequest, token: BackendToken) -> bool {
+    pub(crate) async fn release(&self, request: &Attempt, token: BackendToken) -> bool {
         let release = ReleaseRequest {
             key: request.key.clone(),
             hold: request.hold,
@@ -205,7 +205,7 @@ impl Sidecar {
     }
 }
 
-pub(crate) fn renewal(request: &AcquireRequest, token: BackendToken) -> RenewRequest {
+pub(crate) fn renewal(request: &Attempt, token: BackendToken) -> RenewRequest {
     RenewRequest {
         is_token_wanted: false,
         is_confirming: false,
@@ -219,8 +219,8 @@ pub(crate) fn renewal(request: &AcquireRequest, token: BackendToken) -> RenewReq
 }
 
 /// An exclusive attempt for a fixed key.
-pub(crate) fn attempt(ttl: Duration) -> AcquireRequest {
-    AcquireRequest {
+pub(crate) fn attempt(ttl: Duration) -> Attempt {
+    Attempt {
         key: Key::try_new("report/daily").unwrap(),
         hold: HoldId::from_bits(rand::random()),
         mode: Mode::Exclusive,

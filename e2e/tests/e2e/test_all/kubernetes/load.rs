@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, time::Duration};
 use pawl_e2e::{server::kubernetes::Front, sidecar::Sidecar as Process};
 use pawl_lock::{
     Key,
-    backend::{AcquireRequest, Renewed},
+    backend::{Attempt, Renewed},
     profile::Profile,
 };
 use tokio::time::sleep;
@@ -126,7 +126,7 @@ async fn many_holds_cost_few_requests() {
     let a = bench.sidecar_behind(&front);
     let ttl = Duration::from_secs(15);
     let take = async |number: u32| {
-        let hold = AcquireRequest {
+        let hold = Attempt {
             key: Key::try_new(&format!("key/{number}")).unwrap(),
             ..attempt(ttl)
         };

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use pawl_lock::{
     Backend as _, FencingToken,
-    backend::{AcquireRequest, BackendEvent, Category, Outcome, Place, Renewed},
+    backend::{Attempt, BackendEvent, Category, Outcome, Place, Renewed},
 };
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
@@ -66,7 +66,7 @@ async fn deletion_ends_a_hold() {
     });
     bench
         .sidecar()
-        .refused(&AcquireRequest {
+        .refused(&Attempt {
             place,
             ..attempt(SHORT)
         })
@@ -149,7 +149,7 @@ async fn unused_objects_are_swept() {
     config.unused_after = Duration::from_secs(2);
     let a = Sidecar::new(config);
     let key = |name: &str| pawl_lock::Key::try_new(name).unwrap();
-    let of = |name| AcquireRequest {
+    let of = |name| Attempt {
         key: key(name),
         ..attempt(Duration::from_secs(6))
     };

@@ -13,7 +13,7 @@ use std::{
 use pawl_e2e::server::postgres::{PostgresOptions, PostgresServer};
 use pawl_lock::{
     Backend,
-    backend::{AcquireRequest, Category, Finding},
+    backend::{Attempt, Category, Finding},
 };
 use pawl_sidecar::backend::postgres::{Postgres, PostgresMode};
 use tokio::{
@@ -53,7 +53,7 @@ async fn the_primary_alone_serves() {
             (config.ttl, config.max_ttl) = (ttl(TTL), ttl(TTL));
             Sidecar::with(config)
         };
-        let held = AcquireRequest {
+        let held = Attempt {
             ttl: ttl(TTL),
             ..attempt("k")
         };

@@ -15,8 +15,8 @@ use pawl_e2e::server::{
 use pawl_lock::{
     Backend, BackendError, HoldId, Key, Owner, Ttl,
     backend::{
-        AbandonRequest, AcquireRequest, Acquired, BackendEvent, Category, Events, Granted, Outcome,
-        Place, ReleaseRequest, RenewRequest, Renewed,
+        AbandonRequest, Acquired, Attempt, BackendEvent, Category, Events, Granted, Outcome, Place,
+        ReleaseRequest, RenewRequest, Renewed,
     },
     lease::{Mode, Order},
 };
@@ -73,7 +73,7 @@ impl Sidecar {
         }
     }
 
-    pub(crate) async fn take(&self, request: &AcquireRequest) -> Granted {
+    pub(crate) async fn take(&self, request: &Attempt) -> Granted {
         let start = Instant::now();
         loop {
             match timeout(PATIENCE, self.backend.acquire(request)).await {
@@ -84,12 +84,12 @@ impl Sidecar {
         }
     }
 
-    pub(crate) async fn is_busy(&self, request: &AcquireRequest) -> bool {
+    pub(crate) async fn is_busy(&self, request: &Attempt) -> bool {
         matches!(self.backend.acquire(request).await, Ok(Acquired::Busy(_)))
     }
 
     /// Renews, and repeats the call after an error, because the connection may have to be opened again.
-    pub(crate) async fn renew(&self, request: &AcquireRequest, granted: Granted) -> Renewed {
+    pub(crate) async fn renew(&self, request: &Attempt, granted: Granted) -> Renewed {
         let start = Instant::now();
         loop {
             match self.backend.renew(&renewal(request, granted)).await {
@@ -154,8 +154,8 @@ pub(crate) fn ttl(ttl: Duration) -> Ttl {
 }
 
 /// A try-lock whose ttl does not expire during a test.
-pub(crate) fn attempt(name: &str) -> AcquireRequest {
-    AcquireRequest {
+pub(crate) fn attempt(name: &str) -> Attempt {
+    Attempt {
         key: key(name),
         hold: HoldId::from_bits(rand::random()),
         mode: Mode::Exclusive,
@@ -168,8 +168,8 @@ pub(crate) fn attempt(name: &str) -> AcquireRequest {
     }
 }
 
-pub(crate) fn waiting(name: &str) -> AcquireRequest {
-    AcquireRequest {
+pub(crate) fn waiting(name: &str) -> Attempt {
+    Attempt {
         place: Some(Place {
             age: Duration::ZERO,
             keep: Duration::from_secs(60),
@@ -179,7 +179,7 @@ pub(crate) fn waiting(name: &str) -> AcquireRequest {
     }
 }
 
-pub(crate) fn renewal(request: &AcquireRequest, granted: Granted) -> RenewRequest {
+pub(crate) fn renewal(request: &Attempt, granted: Granted) -> RenewRequest {
     RenewRequest {
         is_token_wanted: false,
         is_confirming: false,
@@ -192,7 +192,7 @@ pub(crate) fn renewal(request: &AcquireRequest, granted: Granted) -> RenewReques
     }
 }
 
-pub(crate) fn release(request: &AcquireRequest, granted: Granted) -> ReleaseRequest {
+pub(crate) fn release(request: &Attempt, granted: Granted) -> ReleaseRequest {
     ReleaseRequest {
         key: request.key.clone(),
         hold: request.hold,
@@ -202,7 +202,7 @@ pub(crate) fn release(request: &AcquireRequest, granted: Granted) -> ReleaseRequ
     }
 }
 
-pub(crate) fn abandonment(request: &AcquireRequest) -> AbandonRequest {
+pub(crate) fn abandonment(request: &Attempt) -> AbandonRequest {
     AbandonRequest {
         key: request.key.clone(),
         hold: request.hold,
@@ -251,9 +251,9 @@ pub(crate) struct Stopped {
 impl Stopped {
     /// Acquires these keys with their ttls, then blocks the runtime.
     pub(crate) fn holding(config: PostgresConfig, keys: &[(&str, Duration)]) -> Self {
-        let requests: Vec<AcquireRequest> = keys
+        let requests: Vec<Attempt> = keys
             .iter()
-            .map(|(name, lasts)| AcquireRequest {
+            .map(|(name, lasts)| Attempt {
                 ttl: ttl(*lasts),
                 ..attempt(name)
             })
@@ -363,14 +363,14 @@ pub(crate) fn locks(server: &PostgresServer) -> usize {
     count[0].parse().expect("it is a number")
 }
 
-pub(crate) async fn take(backend: &Postgres, request: &AcquireRequest) -> Granted {
+pub(crate) async fn take(backend: &Postgres, request: &Attempt) -> Granted {
     match backend.acquire(request).await {
         Ok(Acquired::Granted(granted)) => granted,
         other => panic!("not granted: {other:?}"),
     }
 }
 
-pub(crate) async fn let_go(backend: &Postgres, request: &AcquireRequest, granted: Granted) {
+pub(crate) async fn let_go(backend: &Postgres, request: &Attempt, granted: Granted) {
     let released = backend.release(&release(request, granted)).await;
     assert!(released.expect("it is answered").was_owner);
 }

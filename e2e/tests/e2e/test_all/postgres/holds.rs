@@ -10,7 +10,7 @@ use pawl_e2e::server::{
 };
 use pawl_lock::{
     Backend, BackendToken,
-    backend::{AcquireRequest, Acquired, Granted, Renewed},
+    backend::{Acquired, Attempt, Granted, Renewed},
     lease::Mode,
     profile::Profile,
 };
@@ -27,7 +27,7 @@ async fn a_renewal_can_bring_a_new_token() {
     let server = PostgresServer::start(PostgresOptions::default());
     for mode in MODES {
         let [a, b] = [(); 2].map(|()| Sidecar::at(&server, mode));
-        let shared = || AcquireRequest {
+        let shared = || Attempt {
             mode: Mode::Shared,
             ..attempt("k")
         };
@@ -175,7 +175,7 @@ async fn a_row_that_stays_locked_costs_no_other_hold() {
         (PostgresMode::Row, &direct),
         (PostgresMode::Row, &pooled),
     ] {
-        let lasting = |name: &str| AcquireRequest {
+        let lasting = |name: &str| Attempt {
             ttl: ttl(TTL),
             ..attempt(&format!("{mode:?}/{name}"))
         };
@@ -278,11 +278,7 @@ async fn callers_at_the_same_time_share_statements() {
 }
 
 /// Tries to acquire all keys at the same time, and returns the holds that were granted.
-async fn try_all(
-    sidecar: &Sidecar,
-    mode: PostgresMode,
-    keys: usize,
-) -> Vec<(AcquireRequest, Granted)> {
+async fn try_all(sidecar: &Sidecar, mode: PostgresMode, keys: usize) -> Vec<(Attempt, Granted)> {
     let tries = (0..keys).map(|n| async move {
         let hold = attempt(&format!("{mode:?}/{n}"));
         match sidecar.backend.acquire(&hold).await {
@@ -294,7 +290,7 @@ async fn try_all(
     join_all(tries).await.into_iter().flatten().collect()
 }
 
-async fn let_go_all(sidecar: &Sidecar, held: Vec<(AcquireRequest, Granted)>) {
+async fn let_go_all(sidecar: &Sidecar, held: Vec<(Attempt, Granted)>) {
     join_all(
         held.iter()
             .map(|(hold, granted)| let_go(&sidecar.backend, hold, *granted)),

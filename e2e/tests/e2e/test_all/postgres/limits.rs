@@ -6,7 +6,7 @@ use futures::future::join_all;
 use pawl_e2e::server::postgres::{PostgresOptions, PostgresServer};
 use pawl_lock::{
     Backend,
-    backend::{Abandoned, AcquireRequest, Acquired, Category, Outcome},
+    backend::{Abandoned, Acquired, Attempt, Category, Outcome},
 };
 use pawl_sidecar::backend::postgres::{Postgres, PostgresMode};
 use tokio::time::{Instant, sleep, timeout};
@@ -150,7 +150,7 @@ async fn a_late_call_is_not_granted() {
         let server = PostgresServer::start(PostgresOptions::default());
         let a = Sidecar::at(&server, mode);
         a.take(&attempt("other")).await;
-        let request = AcquireRequest {
+        let request = Attempt {
             ttl: ttl(Duration::from_millis(300)),
             ..attempt("k")
         };

@@ -4,7 +4,7 @@ use std::{sync::Arc, thread, time::Duration};
 
 use futures::future::join_all;
 use pawl_e2e::server::postgres::{PostgresOptions, PostgresServer};
-use pawl_lock::backend::{AcquireRequest, Granted, Renewed};
+use pawl_lock::backend::{Attempt, Granted, Renewed};
 use pawl_sidecar::backend::postgres::{PostgresMode, SchemaName, schema_sql};
 use tokio::time::{Instant, sleep};
 
@@ -12,12 +12,12 @@ use crate::test_all::postgres::helpers::*;
 
 const TTL: Duration = Duration::from_secs(2);
 
-type Hold = (AcquireRequest, Granted);
+type Hold = (Attempt, Granted);
 
 /// Acquires keys, and renews them once, which puts them on a pulse.
 async fn on_a_pulse(sidecar: &Sidecar, keys: impl Iterator<Item = String>) -> Vec<Hold> {
     let held = keys.map(async |key| {
-        let hold = AcquireRequest {
+        let hold = Attempt {
             ttl: ttl(TTL),
             ..attempt(&key)
         };

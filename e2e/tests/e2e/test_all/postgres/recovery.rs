@@ -6,7 +6,7 @@ use pawl_e2e::server::{
     pgbouncer::PgBouncer,
     postgres::{PostgresOptions, PostgresServer, boot_clock},
 };
-use pawl_lock::{Backend, Deadline, backend::AcquireRequest};
+use pawl_lock::{Backend, Deadline, backend::Attempt};
 use pawl_sidecar::backend::postgres::{PostgresMode, SchemaName, schema_sql};
 use tokio::time::{Instant, sleep};
 
@@ -17,8 +17,8 @@ const TTL: Duration = Duration::from_secs(3);
 /// How long a sidecar may use a former primary, without the ttl of its last renewal there.
 const FORMER_PRIMARY: Duration = Duration::from_secs(45);
 
-fn lasting(name: &str, lasts: Duration) -> AcquireRequest {
-    AcquireRequest {
+fn lasting(name: &str, lasts: Duration) -> Attempt {
+    Attempt {
         ttl: ttl(lasts),
         ..waiting(name)
     }

@@ -6,7 +6,7 @@ use pawl_e2e::server::{
     postgres::{PostgresOptions, PostgresServer, boot_clock},
     wire::Wire,
 };
-use pawl_lock::backend::{AcquireRequest, BackendEvent, Renewed};
+use pawl_lock::backend::{Attempt, BackendEvent, Renewed};
 use pawl_sidecar::backend::postgres::PostgresMode;
 use tokio::time::{Instant, sleep};
 
@@ -128,7 +128,7 @@ async fn a_lapsed_hold_does_not_cost_the_session() {
     let [a, b] = [(); 2].map(|()| Sidecar::at(&server, PostgresMode::Advisory));
     let (kept, lapsed) = (
         attempt("kept"),
-        AcquireRequest {
+        Attempt {
             ttl: ttl(Duration::from_millis(500)),
             ..attempt("lapsed")
         },
@@ -237,7 +237,7 @@ async fn a_terminated_session_frees_nothing_early() {
     for mode in MODES {
         let server = PostgresServer::start(PostgresOptions::default());
         let (a, b) = (Sidecar::at(&server, mode), Sidecar::at(&server, mode));
-        let request = AcquireRequest {
+        let request = Attempt {
             ttl: ttl(Duration::from_secs(2)),
             ..attempt("k")
         };

@@ -8,7 +8,7 @@ use pawl_e2e::server::{
 };
 use pawl_lock::{
     Backend,
-    backend::{AcquireRequest, Acquired, Outcome},
+    backend::{Acquired, Attempt, Outcome},
 };
 use pawl_sidecar::backend::postgres::PostgresMode;
 use tokio::time::{Instant, sleep, timeout};
@@ -157,7 +157,7 @@ async fn a_refusal_after_an_ended_call_is_not_final() {
         let [a, b] = [(); 2].map(|()| Sidecar::at(&server, mode));
         let held = attempt(&format!("{mode:?}"));
         b.take(&held).await;
-        let tried = AcquireRequest {
+        let tried = Attempt {
             hold: attempt("other").hold,
             ..held.clone()
         };
@@ -189,7 +189,7 @@ async fn an_acquire_that_waited_too_long_is_late() {
     b.take(&attempt("slow")).await;
     assert!(a.is_busy(&attempt("slow")).await);
     let locker = lock_row(&server, &key("slow")).await;
-    let late = AcquireRequest {
+    let late = Attempt {
         ttl: ttl(Duration::from_millis(500)),
         ..attempt("late")
     };

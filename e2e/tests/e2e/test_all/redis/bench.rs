@@ -14,7 +14,7 @@ use pawl_kit::secrets::Secret;
 use pawl_lock::{
     Backend, BackendError, HoldId, Key, Namespace, Owner, PolicyName, Ttl,
     backend::{
-        AbandonRequest, AcquireRequest, Acquired, BackendEvent, Events, Granted, ReleaseRequest,
+        AbandonRequest, Acquired, Attempt, BackendEvent, Events, Granted, ReleaseRequest,
         RenewRequest, Renewed,
     },
     lease::{Mode, Order},
@@ -88,8 +88,8 @@ pub(crate) fn key() -> Key {
     Key::try_new("key/a").unwrap()
 }
 
-pub(crate) fn attempt() -> AcquireRequest {
-    AcquireRequest {
+pub(crate) fn attempt() -> Attempt {
+    Attempt {
         key: key(),
         hold: HoldId::from_bits(rand::random()),
         mode: Mode::Exclusive,
@@ -102,14 +102,14 @@ pub(crate) fn attempt() -> AcquireRequest {
     }
 }
 
-pub(crate) fn attempt_for(ttl: Duration) -> AcquireRequest {
-    AcquireRequest {
+pub(crate) fn attempt_for(ttl: Duration) -> Attempt {
+    Attempt {
         ttl: Ttl::try_new(ttl).unwrap(),
         ..attempt()
     }
 }
 
-pub(crate) fn renewal(of: &AcquireRequest, granted: Granted) -> RenewRequest {
+pub(crate) fn renewal(of: &Attempt, granted: Granted) -> RenewRequest {
     RenewRequest {
         is_token_wanted: false,
         is_confirming: false,
@@ -122,7 +122,7 @@ pub(crate) fn renewal(of: &AcquireRequest, granted: Granted) -> RenewRequest {
     }
 }
 
-pub(crate) fn release(of: &AcquireRequest, granted: Granted) -> ReleaseRequest {
+pub(crate) fn release(of: &Attempt, granted: Granted) -> ReleaseRequest {
     ReleaseRequest {
         key: of.key.clone(),
         hold: of.hold,
@@ -132,7 +132,7 @@ pub(crate) fn release(of: &AcquireRequest, granted: Granted) -> ReleaseRequest {
     }
 }
 
-pub(crate) fn abandonment(of: &AcquireRequest) -> AbandonRequest {
+pub(crate) fn abandonment(of: &Attempt) -> AbandonRequest {
     AbandonRequest {
         key: of.key.clone(),
         hold: of.hold,
@@ -141,35 +141,35 @@ pub(crate) fn abandonment(of: &AcquireRequest) -> AbandonRequest {
     }
 }
 
-pub(crate) async fn take(backend: &Redis, request: &AcquireRequest) -> Granted {
+pub(crate) async fn take(backend: &Redis, request: &Attempt) -> Granted {
     match Backend::acquire(backend, request).await {
         Ok(Acquired::Granted(granted)) => granted,
         other => panic!("not granted: {other:?}"),
     }
 }
 
-pub(crate) async fn refused(backend: &Redis, request: &AcquireRequest) {
+pub(crate) async fn refused(backend: &Redis, request: &Attempt) {
     match Backend::acquire(backend, request).await {
         Ok(Acquired::Busy(_)) => {}
         other => panic!("not refused: {other:?}"),
     }
 }
 
-pub(crate) async fn fails(backend: &Redis, request: &AcquireRequest) -> BackendError {
+pub(crate) async fn fails(backend: &Redis, request: &Attempt) -> BackendError {
     match Backend::acquire(backend, request).await {
         Err(error) => error,
         Ok(acquired) => panic!("it does not fail: {acquired:?}"),
     }
 }
 
-pub(crate) async fn renew(backend: &Redis, of: &AcquireRequest, granted: Granted) -> Renewed {
+pub(crate) async fn renew(backend: &Redis, of: &Attempt, granted: Granted) -> Renewed {
     Backend::renew(backend, &renewal(of, granted))
         .await
         .unwrap()
 }
 
 /// Repeats the attempt until it is granted, and ignores errors meanwhile.
-pub(crate) async fn take_in_the_end(backend: &Redis, request: &AcquireRequest) -> Granted {
+pub(crate) async fn take_in_the_end(backend: &Redis, request: &Attempt) -> Granted {
     let start = Instant::now();
     loop {
         let answer =

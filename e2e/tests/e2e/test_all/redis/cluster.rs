@@ -13,7 +13,7 @@ use pawl_e2e::server::{cluster::RedisClusterSet, redis::RedisOptions};
 use pawl_lock::{
     Backend, Key,
     backend::{
-        AcquireRequest, Acquired, BackendEvent, Category, Events, Granted, Outcome, Place, Renewed,
+        Acquired, Attempt, BackendEvent, Category, Events, Granted, Outcome, Place, Renewed,
     },
 };
 use pawl_sidecar::backend::redis::{RedisCluster, RedisConfig};
@@ -34,7 +34,7 @@ fn cluster(nodes: Vec<String>) -> Arc<RedisCluster> {
     configured_cluster(RedisConfig::new(""), nodes)
 }
 
-async fn take(backend: &RedisCluster, request: &AcquireRequest) -> Granted {
+async fn take(backend: &RedisCluster, request: &Attempt) -> Granted {
     let start = Instant::now();
     loop {
         match Backend::acquire(backend, request).await {
@@ -76,7 +76,7 @@ async fn keys_lie_on_all_nodes() {
     let set = RedisClusterSet::start(Duration::from_mins(1));
     let backend = cluster(set.nodes()[..1].to_vec());
     for number in 0..40 {
-        let request = AcquireRequest {
+        let request = Attempt {
             key: Key::try_new(&format!("order/{number}")).unwrap(),
             ..attempt()
         };
@@ -108,7 +108,7 @@ async fn a_hold_survives_the_move_of_its_slot() {
     let granted = take(&a, &hold).await;
     let (from, slot) = set.owner(LOCK);
     let to = (from + 1) % 3;
-    let waiting = AcquireRequest {
+    let waiting = Attempt {
         place: Some(Place {
             age: Duration::ZERO,
             keep: Duration::from_mins(1),
@@ -156,7 +156,7 @@ async fn the_last_waiter_is_served_while_its_slot_moves() {
     let backend = cluster(set.nodes());
     let hold = attempt();
     let granted = take(&backend, &hold).await;
-    let waiting = AcquireRequest {
+    let waiting = Attempt {
         place: Some(Place {
             age: Duration::ZERO,
             keep: Duration::from_mins(1),
@@ -240,7 +240,7 @@ impl Load {
         running.spawn(Arc::clone(&backend).run(Arc::new(EventSender(sender))));
         while !self.is_over.load(Ordering::Relaxed) {
             let number = rand::random_range(0..self.keys.len());
-            let request = AcquireRequest {
+            let request = Attempt {
                 key: Key::try_new(&format!("load/{number}")).unwrap(),
                 ..attempt()
             };

@@ -5,7 +5,7 @@ use std::{sync::Arc, time::Duration};
 use pawl_e2e::server::{cluster::RedisClusterSet, replication::Pair, sentinel::SentinelSet};
 use pawl_lock::{
     Backend,
-    backend::{AcquireRequest, Acquired, Category, Granted, Outcome},
+    backend::{Acquired, Attempt, Category, Granted, Outcome},
 };
 use pawl_sidecar::backend::redis::RedisConfig;
 use tokio::{
@@ -51,7 +51,7 @@ async fn try_all_connections(backend: &dyn Backend) {
     is_free_after_abandonment(backend, &request).await;
 }
 
-async fn take_by(backend: &dyn Backend, request: &AcquireRequest) -> Granted {
+async fn take_by(backend: &dyn Backend, request: &Attempt) -> Granted {
     let start = Instant::now();
     loop {
         match backend.acquire(request).await {
@@ -118,7 +118,7 @@ async fn replicas_confirm_grants_in_a_cluster() {
 }
 
 /// Waits until the server has the hold, which was not answered yet.
-async fn until_held(backend: &dyn Backend, request: &AcquireRequest) {
+async fn until_held(backend: &dyn Backend, request: &Attempt) {
     let start = Instant::now();
     while is_free(backend, request).await {
         assert!(start.elapsed() < PATIENCE, "no grant waits");
@@ -126,7 +126,7 @@ async fn until_held(backend: &dyn Backend, request: &AcquireRequest) {
     }
 }
 
-async fn is_free_after_abandonment(backend: &dyn Backend, request: &AcquireRequest) {
+async fn is_free_after_abandonment(backend: &dyn Backend, request: &Attempt) {
     let start = Instant::now();
     while let Err(error) = backend.abandon(&abandonment(request)).await {
         assert!(start.elapsed() < PATIENCE, "{error}");
@@ -136,7 +136,7 @@ async fn is_free_after_abandonment(backend: &dyn Backend, request: &AcquireReque
 }
 
 /// Whether the key has no holder. Asks again while the servers change their roles.
-async fn is_free(backend: &dyn Backend, request: &AcquireRequest) -> bool {
+async fn is_free(backend: &dyn Backend, request: &Attempt) -> bool {
     let start = Instant::now();
     loop {
         match backend.inspect(&request.key).await {

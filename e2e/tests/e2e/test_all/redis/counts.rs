@@ -6,7 +6,7 @@ use futures::future::join_all;
 use pawl_e2e::server::redis::RedisServer;
 use pawl_lock::{
     Backend, BackendToken,
-    backend::{AcquireRequest, Acquired, BackendEvent, Events, Place, Renewed},
+    backend::{Acquired, Attempt, BackendEvent, Events, Place, Renewed},
     profile::Profile,
 };
 use pawl_sidecar::backend::redis::Redis;
@@ -32,7 +32,7 @@ async fn a_cold_cycle_is_two_commands_and_publishes_nothing() {
     a.release(&release(&warm, granted)).await.unwrap();
     let _: String = server.run(&["CONFIG", "RESETSTAT"]);
     for n in 0..50 {
-        let hold = AcquireRequest {
+        let hold = Attempt {
             key: pawl_lock::Key::try_new(&format!("fresh/{n}")).unwrap(),
             ..attempt()
         };
@@ -51,7 +51,7 @@ async fn a_cold_cycle_is_two_commands_and_publishes_nothing() {
 async fn a_thousand_renewals_are_a_few_commands() {
     let server = server(&[]);
     let a = backend(server.url());
-    let holds = (0..1_000).map(|n| AcquireRequest {
+    let holds = (0..1_000).map(|n| Attempt {
         key: pawl_lock::Key::try_new(&format!("held/{n}")).unwrap(),
         ..attempt()
     });
@@ -167,7 +167,7 @@ impl Sidecar {
     ) -> Vec<(BackendToken, usize)> {
         let ask = |waiter: usize| {
             let came = Duration::from_secs(waiter as u64);
-            let request = AcquireRequest {
+            let request = Attempt {
                 place: Some(Place {
                     age: (base.elapsed() + Duration::from_hours(1)).saturating_sub(came),
                     keep: Duration::from_secs(30),

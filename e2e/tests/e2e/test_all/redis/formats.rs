@@ -4,7 +4,7 @@ use pawl_crds::conditions::reasons;
 use pawl_e2e::server::redis::RedisServer;
 use pawl_lock::{
     Backend, BackendError, FencingToken,
-    backend::{AcquireRequest, Category, Outcome, Renewed},
+    backend::{Attempt, Category, Outcome, Renewed},
     lease::Mode,
 };
 
@@ -16,8 +16,8 @@ const HEAD: &str = "pawl:{faults/redis|key/a}";
 const ENTRIES: &str = "pawl:{faults/redis|key/a}:e";
 const FENCE: &str = "pawl:{faults/redis|key/a}:f";
 
-fn shared() -> AcquireRequest {
-    AcquireRequest {
+fn shared() -> Attempt {
+    Attempt {
         mode: Mode::Shared,
         ..attempt()
     }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use pawl_lock::{
     Backend, FencingToken,
-    backend::{AcquireRequest, Acquired, Category, Outcome, Place, Renewed},
+    backend::{Acquired, Attempt, Category, Outcome, Place, Renewed},
 };
 use pawl_sidecar::backend::redis::RedisConfig;
 
@@ -72,7 +72,7 @@ async fn a_full_server_gives_nothing_and_keeps_what_it_gave() {
     let a = backend(server.url());
     let hold = attempt();
     let granted = take(&a, &hold).await;
-    let waiting = AcquireRequest {
+    let waiting = Attempt {
         place: Some(Place {
             age: Duration::ZERO,
             keep: Duration::from_secs(30),
@@ -83,7 +83,7 @@ async fn a_full_server_gives_nothing_and_keeps_what_it_gave() {
     Backend::acquire(&*a, &waiting).await.unwrap();
     let _: String = server.run(&["CONFIG", "SET", "maxmemory", "1"]);
 
-    let other = AcquireRequest {
+    let other = Attempt {
         key: pawl_lock::Key::try_new("key/b").unwrap(),
         ..attempt()
     };

@@ -5,7 +5,7 @@ use std::time::Duration;
 use pawl_e2e::server::redis::RedisServer;
 use pawl_lock::{
     Backend,
-    backend::{AcquireRequest, Place},
+    backend::{Attempt, Place},
 };
 use tokio::time::{Instant, sleep};
 
@@ -13,8 +13,8 @@ use super::bench::{PATIENCE, attempt, backend, refused, release, server, take};
 
 const ENTRIES: &str = "pawl:{faults/redis|key/a}:e";
 
-fn with_place(keep: Duration) -> AcquireRequest {
-    AcquireRequest {
+fn with_place(keep: Duration) -> Attempt {
+    Attempt {
         place: Some(Place {
             age: Duration::ZERO,
             keep,

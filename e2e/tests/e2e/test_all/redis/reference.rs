@@ -11,7 +11,7 @@ use pawl_e2e::server::{
 };
 use pawl_lock::{
     Backend, BackendToken, HoldId, Key, Owner, Ttl,
-    backend::{AcquireRequest, Acquired, Granted, Place, ReleaseRequest, Renewed},
+    backend::{Acquired, Attempt, Granted, Place, ReleaseRequest, Renewed},
     lease::{Mode, Order},
 };
 use pawl_sidecar::backend::redis::Redis;
@@ -30,7 +30,7 @@ const TOMBSTONE: u64 = 60;
 /// A hold or a place.
 #[derive(Clone, Debug)]
 struct Entry {
-    request: AcquireRequest,
+    request: Attempt,
     till: u64,
 }
 
@@ -63,12 +63,12 @@ impl Reference {
         self.tombstones.retain(|_, till| *till > now);
     }
 
-    fn is_delayed(&self, request: &AcquireRequest) -> bool {
+    fn is_delayed(&self, request: &Attempt) -> bool {
         let until = |lost: &Entry| lost.till + request.lock_delay.as_secs();
         self.lost.as_ref().map_or(0, until) > self.now
     }
 
-    fn grant(&mut self, request: AcquireRequest) {
+    fn grant(&mut self, request: Attempt) {
         let till = self.now + request.ttl.as_duration().as_secs();
         self.holds.push(Entry { request, till });
         self.lost = None;
@@ -87,7 +87,7 @@ impl Reference {
         }
     }
 
-    fn renew(&mut self, request: &AcquireRequest) -> Decision {
+    fn renew(&mut self, request: &Attempt) -> Decision {
         let mut holds = self.holds.iter_mut();
         let hold = holds
             .find(|hold| hold.request.hold == request.hold)
@@ -99,7 +99,7 @@ impl Reference {
         Ok(modes.find(|mode| !mode.is_compatible(request.mode)))
     }
 
-    fn acquire(&mut self, request: &AcquireRequest) -> Decision {
+    fn acquire(&mut self, request: &Attempt) -> Decision {
         if self.tombstones.contains_key(&request.hold) {
             return Err(());
         }
@@ -127,7 +127,7 @@ impl Reference {
         Err(())
     }
 
-    fn release(&mut self, id: HoldId, next: Option<&AcquireRequest>) -> (bool, Option<Decision>) {
+    fn release(&mut self, id: HoldId, next: Option<&Attempt>) -> (bool, Option<Decision>) {
         let is_late =
             |lost: &mut Entry| lost.request.hold == id && lost.request.mode == Mode::Exclusive;
         let own = self.lost.take_if(is_late);
@@ -140,7 +140,7 @@ impl Reference {
         (was_owner, decision)
     }
 
-    fn abandon(&mut self, request: &AcquireRequest) {
+    fn abandon(&mut self, request: &Attempt) {
         let id = request.hold;
         let till = self.now + request.ttl.as_duration().as_secs() + TOMBSTONE;
         self.tombstones.insert(id, till);
@@ -156,7 +156,7 @@ struct Run<'a> {
     backend: &'a Redis,
     reference: Reference,
     random: StdRng,
-    attempts: Vec<AcquireRequest>,
+    attempts: Vec<Attempt>,
     /// The tokens of the holds, by their owners.
     tokens: HashMap<Owner, BackendToken>,
     last: Option<BackendToken>,
@@ -168,13 +168,13 @@ impl<'a> Run<'a> {
     fn new(backend: &'a Redis, seed: u64) -> Self {
         let mut random = StdRng::seed_from_u64(seed);
         let shared = [0.0, 0.3, 0.7][random.random_range(0..3)];
-        let base = AcquireRequest {
+        let base = Attempt {
             key: Key::try_new(&format!("seed/{seed}")).unwrap(),
             order: [Order::Fifo, Order::Any][random.random_range(0..2)],
             lock_delay: Duration::from_secs(2 * STEP * random.random_range(0..2)),
             ..attempt()
         };
-        let attempts = (0..ATTEMPTS).map(|rank| AcquireRequest {
+        let attempts = (0..ATTEMPTS).map(|rank| Attempt {
             hold: HoldId::from_bits(rank as u128),
             owner: Owner::try_new(&format!("owner {rank}")).unwrap(),
             mode: [Mode::Exclusive, Mode::Shared][usize::from(random.random_bool(shared))],
@@ -191,13 +191,13 @@ impl<'a> Run<'a> {
         }
     }
 
-    fn request(&mut self) -> AcquireRequest {
+    fn request(&mut self) -> Attempt {
         let rank = self.random.random_range(0..ATTEMPTS);
         let mut limit = || Duration::from_secs(STEP * self.random.random_range(0..4) + STEP / 2);
         let (ttl, keep) = (Ttl::try_new(limit()).unwrap(), limit());
         let age = Duration::from_secs(self.reference.now + STEP * (ATTEMPTS - rank) as u64);
         let request = 0;
-        AcquireRequest {
+        Attempt {
             ttl,
             place: self
                 .random

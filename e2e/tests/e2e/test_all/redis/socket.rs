@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use pawl_e2e::sidecar::Sidecar;
-use pawl_lock::{Backend as _, Ttl, backend::AcquireRequest, lease::Mode};
+use pawl_lock::{Backend as _, Ttl, backend::Attempt, lease::Mode};
 use pawl_sidecar::backend::redis::RedisConfig;
 use serde_json::json;
 use tempfile::TempDir;
@@ -58,7 +58,7 @@ async fn the_shortest_memory_outlasts_a_hold() {
     let server = server(&[]);
     let mut config = RedisConfig::new(server.url());
     config.remember = 2 * HOUR;
-    let shared = |ttl| AcquireRequest {
+    let shared = |ttl| Attempt {
         mode: Mode::Shared,
         ttl,
         ..attempt()

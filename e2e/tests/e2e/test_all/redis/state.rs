@@ -81,8 +81,8 @@ async fn a_call_given_up_in_a_pause_is_compensated_within_a_second() {
 struct Other;
 
 impl Other {
-    fn attempt() -> pawl_lock::backend::AcquireRequest {
-        pawl_lock::backend::AcquireRequest {
+    fn attempt() -> pawl_lock::backend::Attempt {
+        pawl_lock::backend::Attempt {
             key: pawl_lock::Key::try_new("key/other").unwrap(),
             ..attempt()
         }
@@ -230,7 +230,7 @@ async fn everything_expires() {
     let mut config = RedisConfig::new(server.url());
     config.remember = Duration::from_secs(2);
     let (a, b) = (configured(config.clone()), configured(config));
-    let shared = |place| pawl_lock::backend::AcquireRequest {
+    let shared = |place| pawl_lock::backend::Attempt {
         mode: pawl_lock::lease::Mode::Shared,
         place,
         ..attempt_for(Duration::from_millis(500))
@@ -241,7 +241,7 @@ async fn everything_expires() {
         keep: Duration::from_millis(500),
         request: 0,
     });
-    let waiting = pawl_lock::backend::AcquireRequest {
+    let waiting = pawl_lock::backend::Attempt {
         place,
         ..attempt_for(Duration::from_millis(500))
     };

@@ -8,9 +8,7 @@ use std::{
 use pawl_e2e::server::zookeeper::ZookeeperServer;
 use pawl_lock::{
     BackendError, HoldId, Key, Owner, Ttl,
-    backend::{
-        AcquireRequest, Acquired, Backend, BackendEvent, Events, Granted, RenewRequest, Renewed,
-    },
+    backend::{Acquired, Attempt, Backend, BackendEvent, Events, Granted, RenewRequest, Renewed},
     lease::{Mode, Order},
 };
 use pawl_sidecar::backend::{
@@ -72,20 +70,20 @@ impl Sidecar {
         Self::with(fixture::config(ports, scope))
     }
 
-    pub(crate) async fn take(&self, request: &AcquireRequest) -> Granted {
+    pub(crate) async fn take(&self, request: &Attempt) -> Granted {
         match self.backend.acquire(request).await.unwrap() {
             Acquired::Granted(granted) => granted,
             Acquired::Busy(busy) => panic!("{busy:?}"),
         }
     }
 
-    pub(crate) async fn refused(&self, request: &AcquireRequest) {
+    pub(crate) async fn refused(&self, request: &Attempt) {
         let acquired = self.backend.acquire(request).await.unwrap();
         assert!(matches!(acquired, Acquired::Busy(_)), "{acquired:?}");
     }
 
     /// The same, once there is an answer.
-    pub(crate) async fn refused_in_the_end(&self, request: &AcquireRequest) {
+    pub(crate) async fn refused_in_the_end(&self, request: &Attempt) {
         let start = Instant::now();
         loop {
             match timeout(PATIENCE, self.backend.acquire(request))
@@ -100,7 +98,7 @@ impl Sidecar {
         }
     }
 
-    pub(crate) async fn take_in_the_end(&self, request: &AcquireRequest) -> Granted {
+    pub(crate) async fn take_in_the_end(&self, request: &Attempt) -> Granted {
         let start = Instant::now();
         loop {
             let acquired = timeout(PATIENCE, self.backend.acquire(request))
@@ -115,7 +113,7 @@ impl Sidecar {
     }
 
     /// Renews until there is an answer.
-    pub(crate) async fn renewed(&self, request: &AcquireRequest, granted: &Granted) -> Renewed {
+    pub(crate) async fn renewed(&self, request: &Attempt, granted: &Granted) -> Renewed {
         let renewal = RenewRequest {
             is_token_wanted: false,
             is_confirming: false,
@@ -139,7 +137,7 @@ impl Sidecar {
         }
     }
 
-    pub(crate) async fn fails(&self, request: &AcquireRequest) -> BackendError {
+    pub(crate) async fn fails(&self, request: &Attempt) -> BackendError {
         timeout(PATIENCE, self.backend.acquire(request))
             .await
             .expect("it is answered")
@@ -148,8 +146,8 @@ impl Sidecar {
 }
 
 /// An exclusive attempt at one and the same key.
-pub(crate) fn attempt() -> AcquireRequest {
-    AcquireRequest {
+pub(crate) fn attempt() -> Attempt {
+    Attempt {
         key: Key::try_new("report/daily").unwrap(),
         hold: HoldId::from_bits(rand::random()),
         mode: Mode::Exclusive,

@@ -8,7 +8,7 @@ use pawl_e2e::server::{
 };
 use pawl_lock::{
     Ttl,
-    backend::{AcquireRequest, Granted, Renewed},
+    backend::{Attempt, Granted, Renewed},
 };
 use tokio::{
     task::block_in_place,
@@ -29,7 +29,7 @@ async fn a_hold_survives_members_that_are_killed() {
     let findings = a.backend.check().await.unwrap();
     assert!(findings.is_empty(), "{findings:?}");
     // Members take some seconds to start on a busy machine, during which the hold is not renewed.
-    let hold = AcquireRequest {
+    let hold = Attempt {
         ttl: Ttl::try_new(PATIENCE * 3).unwrap(),
         ..attempt()
     };
@@ -49,7 +49,7 @@ async fn a_hold_survives_members_that_are_killed() {
 /// Renews until the hold is lost. Returns the latest instant until which the holder believed in it.
 async fn believe(
     holder: &Sidecar,
-    hold: &AcquireRequest,
+    hold: &Attempt,
     granted: &Granted,
     mut believed: Instant,
 ) -> Instant {
@@ -88,7 +88,7 @@ async fn a_member_that_is_cut_off_extends_no_hold() {
         Sidecar::among(&reachable, &scope),
         Sidecar::among(&ports[1..], &scope),
     );
-    let key = |name| AcquireRequest {
+    let key = |name| Attempt {
         key: pawl_lock::Key::try_new(name).unwrap(),
         ..attempt()
     };

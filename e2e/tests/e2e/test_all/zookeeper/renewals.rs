@@ -6,7 +6,7 @@ use futures::future::join_all;
 use pawl_e2e::server::zookeeper::ZookeeperServer;
 use pawl_lock::{
     Key, Ttl,
-    backend::{AcquireRequest, Place, Renewed},
+    backend::{Attempt, Place, Renewed},
 };
 use tokio::{
     task::block_in_place,
@@ -28,7 +28,7 @@ async fn renewals_cost_one_write_for_all_holds() {
     );
     let mut holds = Vec::new();
     for number in 0..HOLDS {
-        let hold = AcquireRequest {
+        let hold = Attempt {
             key: Key::try_new(&format!("held/{number}")).unwrap(),
             ttl: Ttl::try_new(PATIENCE * 3).unwrap(),
             ..attempt()
@@ -58,7 +58,7 @@ async fn renewals_cost_one_write_for_all_holds() {
     assert!(requests <= most, "{requests} requests, not {most}");
 
     let (hold, granted) = &holds[7];
-    let waiting = AcquireRequest {
+    let waiting = Attempt {
         key: hold.key.clone(),
         place: Some(Place {
             age: Duration::ZERO,

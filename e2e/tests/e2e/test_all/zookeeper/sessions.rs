@@ -8,7 +8,7 @@ use pawl_e2e::server::{
 };
 use pawl_lock::{
     Key,
-    backend::{AbandonRequest, Abandoned, AcquireRequest, Place, ReleaseRequest, Renewed},
+    backend::{AbandonRequest, Abandoned, Attempt, Place, ReleaseRequest, Renewed},
 };
 use tokio::time::{Instant, sleep, timeout};
 
@@ -120,7 +120,7 @@ async fn a_delayed_call_of_an_abandoned_attempt_takes_nothing() {
         Sidecar::at(proxy.port(), &scope),
         Sidecar::at(shared().port(), &scope),
     );
-    a.take(&AcquireRequest {
+    a.take(&Attempt {
         key: Key::try_new("first").unwrap(),
         ..attempt()
     })

@@ -11,7 +11,7 @@ use pawl_e2e::server::{
 };
 use pawl_lock::{
     Key, Ttl,
-    backend::{AcquireRequest, Acquired, Outcome, ReleaseRequest, Renewed},
+    backend::{Acquired, Attempt, Outcome, ReleaseRequest, Renewed},
     profile::Profile,
 };
 use rand::RngExt as _;
@@ -46,7 +46,7 @@ async fn an_outcome_that_was_lost_is_read_back() {
     while repeated < 10 {
         assert!(start.elapsed() < PATIENCE, "{repeated} calls were repeated");
         round += 1;
-        let hold = AcquireRequest {
+        let hold = Attempt {
             key: Key::try_new(&format!("round/{round}")).unwrap(),
             ..attempt()
         };
@@ -90,7 +90,7 @@ async fn a_hold_that_is_not_renewed_ends_although_its_pulse_lives() {
     );
     let (hold, kept) = (
         attempt(),
-        AcquireRequest {
+        Attempt {
             key: Key::try_new("kept").unwrap(),
             ..attempt()
         },
@@ -124,14 +124,14 @@ async fn many_distinct_keys_leave_nothing_behind() {
     configuration.unused_after = Duration::from_secs(1);
     let other = Sidecar::at(server.port(), &scope);
     let key = |n: u32| Key::try_new(&format!("key/{n}")).unwrap();
-    let held = AcquireRequest {
+    let held = Attempt {
         key: key(0),
         ttl: Ttl::MAX,
         ..attempt()
     };
     other.take(&held).await;
     let use_once = async |n| {
-        let hold = AcquireRequest {
+        let hold = Attempt {
             key: key(n),
             ..attempt()
         };
@@ -174,14 +174,14 @@ async fn many_distinct_keys_leave_nothing_behind() {
     assert!(matches!(
         sweeper
             .backend
-            .acquire(&AcquireRequest {
+            .acquire(&Attempt {
                 key: key(0),
                 ..attempt()
             })
             .await,
         Ok(Acquired::Busy(_))
     ));
-    let again = AcquireRequest {
+    let again = Attempt {
         key: key(last_key),
         ..attempt()
     };
@@ -196,7 +196,7 @@ async fn a_version_that_returns_after_a_deletion_is_not_written_on() {
     // It does not run, so no watch corrects what it remembers.
     let old: &dyn pawl_lock::Backend =
         &pawl_sidecar::backend::zookeeper::Zookeeper::open(configuration.clone());
-    let AcquireRequest {
+    let Attempt {
         key,
         hold,
         mode,
@@ -272,7 +272,7 @@ async fn a_cycle_costs_a_few_round_trips() {
     let sidecar = Sidecar::at(server.port(), &scope);
     let other = Sidecar::at(server.port(), &scope);
     let cycle = async |sidecar: &Sidecar, number: u32| {
-        let hold = AcquireRequest {
+        let hold = Attempt {
             key: Key::try_new(&format!("key/{number}")).unwrap(),
             ..attempt()
         };
@@ -302,7 +302,7 @@ async fn a_holder_notices_that_its_node_was_deleted() {
         let (scope, proxy) = (scope(), Proxy::start(shared().port()).await);
         let a = Sidecar::at(proxy.port(), &scope);
         // So long that no read is due.
-        let hold = AcquireRequest {
+        let hold = Attempt {
             ttl: Ttl::MAX,
             ..attempt()
         };

@@ -2,16 +2,16 @@
 
 use pawl_lock::{
     BackendToken, HoldId, Instant, Key,
-    backend::{AcquireRequest, BackendEvent, Granted},
+    backend::{Attempt, BackendEvent, Granted},
     record::{Claim, Draft, Version},
 };
 
-use super::{Lock, Moment, Name, OwnClaim, Part, Snapshot, State};
+use super::{Known, Lock, Moment, Name, OwnClaim, Role, Snapshot};
 
 /// How many records are remembered that this process has no part in.
 const MAX_IDLE: usize = 2_000;
 
-impl State {
+impl Known {
     pub(super) fn version(&self, name: &Name) -> Option<Version> {
         let Name::Lock(key) = name else {
             return None;
@@ -65,7 +65,7 @@ impl State {
         for own in &mut lock.own {
             let claim = draft.record.claim(own.id);
             match &own.part {
-                Part::Place(request) => {
+                Role::Place(request) => {
                     // A late event may show a grant that had expired when the last request was answered.
                     let is_new = |claim: &Claim| own.revision > 0 && claim.revision > own.revision;
                     let given = claim.filter(|claim| claim.is_held() && is_new(claim));
@@ -86,7 +86,7 @@ impl State {
                             request: request.place.map_or(0, |place| place.request),
                             granted,
                         });
-                        own.part = Part::Hold {
+                        own.part = Role::Hold {
                             mode: claim.mode,
                             session: *sessions,
                         };
@@ -94,14 +94,14 @@ impl State {
                         events.push(BackendEvent::Turn { key: key.clone() });
                     }
                 }
-                Part::Hold { session, .. } if claim.is_none() => {
+                Role::Hold { session, .. } if claim.is_none() => {
                     // A deleted record has no revision.
                     if own.revision < revision || revision == 0 {
                         events.push(BackendEvent::SessionLost { session: *session });
                     }
                 }
-                Part::Hold { mode, .. } => wanted = draft.wanted(*mode),
-                Part::Released => {}
+                Role::Hold { mode, .. } => wanted = draft.wanted(*mode),
+                Role::Released => {}
             }
         }
         let waiter = wanted.map(|(waiter, _)| waiter);
@@ -141,12 +141,12 @@ impl Lock {
 }
 
 impl OwnClaim {
-    pub(super) fn place(request: &AcquireRequest, revision: u64, now: Instant) -> Self {
+    pub(super) fn place(request: &Attempt, revision: u64, now: Instant) -> Self {
         let ttl = request.ttl.as_duration();
         let keep = request.place.map(|place| place.keep).unwrap_or_default();
         Self {
             id: request.hold,
-            part: Part::Place(Box::new(request.clone())),
+            part: Role::Place(Box::new(request.clone())),
             revision,
             until: now.saturating_add(keep + ttl),
             may_have_pulse: false,
@@ -156,6 +156,6 @@ impl OwnClaim {
     }
 
     pub(super) const fn is_place(&self) -> bool {
-        matches!(self.part, Part::Place(_))
+        matches!(self.part, Role::Place(_))
     }
 }

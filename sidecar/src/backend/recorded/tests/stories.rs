@@ -2,9 +2,7 @@
 
 use pawl_lock::{
     Backend as _, BackendToken, HoldId,
-    backend::{
-        AcquireRequest, Acquired, BackendEvent, Events, Place, ReleaseRequest, RenewRequest,
-    },
+    backend::{Acquired, Attempt, BackendEvent, Events, Place, ReleaseRequest, RenewRequest},
 };
 
 use super::{costs::calm, world::Wire, *};
@@ -36,8 +34,8 @@ fn run(backend: &Arc<Recorded<Wire>>, heard: Arc<Heard>) -> JoinSet<()> {
     JoinSet::from_iter([Arc::clone(backend).run(heard)])
 }
 
-pub(super) fn waiter(ttl: Duration, keep: Duration) -> AcquireRequest {
-    AcquireRequest {
+pub(super) fn waiter(ttl: Duration, keep: Duration) -> Attempt {
+    Attempt {
         key: Key::try_new("a").unwrap(),
         hold: HoldId::from_bits(rand::random()),
         mode: Mode::Exclusive,
@@ -54,16 +52,16 @@ pub(super) fn waiter(ttl: Duration, keep: Duration) -> AcquireRequest {
     }
 }
 
-fn short() -> AcquireRequest {
+fn short() -> Attempt {
     waiter(millis(1_000), Duration::from_mins(4))
 }
 
 impl Recorded<Wire> {
-    async fn gets(&self, request: &AcquireRequest) -> bool {
+    async fn gets(&self, request: &Attempt) -> bool {
         matches!(self.acquire(request).await.unwrap(), Acquired::Granted(_))
     }
 
-    async fn time_to_get(&self, request: &AcquireRequest) -> Duration {
+    async fn time_to_get(&self, request: &Attempt) -> Duration {
         let start = Instant::now();
         while !self.gets(request).await && start.elapsed() < Duration::from_mins(1) {
             sleep(millis(100)).await;
@@ -71,8 +69,8 @@ impl Recorded<Wire> {
         start.elapsed()
     }
 
-    async fn extend(&self, request: &AcquireRequest) {
-        let AcquireRequest {
+    async fn extend(&self, request: &Attempt) {
+        let Attempt {
             key,
             hold,
             mode,
@@ -93,8 +91,8 @@ impl Recorded<Wire> {
         self.renew(&request).await.unwrap();
     }
 
-    async fn let_go(&self, request: &AcquireRequest) {
-        let AcquireRequest {
+    async fn let_go(&self, request: &Attempt) {
+        let Attempt {
             key, hold, mode, ..
         } = request.clone();
         self.release(&ReleaseRequest {
@@ -148,13 +146,13 @@ async fn each_dead_waiter_delays_the_others_for_a_ttl() {
 async fn a_hold_whose_release_is_lost_ends_after_its_ttl_and_its_lock_delay() {
     let [a, b] = backends();
     let _running = run(&a, Arc::default());
-    let delayed = || AcquireRequest {
+    let delayed = || Attempt {
         lock_delay: millis(5_000),
         ..short()
     };
     let (lost, kept) = (
         delayed(),
-        AcquireRequest {
+        Attempt {
             key: Key::try_new("b").unwrap(),
             ..short()
         },
