@@ -15,7 +15,7 @@ use pawl_kit::{
     telemetry::{LogFilter, LogFormat},
 };
 
-use crate::inject::{Defaults, PullPolicy};
+use crate::inject::{Defaults, PullPolicy, is_image};
 
 mod defaults;
 
@@ -348,7 +348,7 @@ fn is_name(text: &str) -> bool {
 }
 
 fn image(text: String) -> Result<String, ConfigError> {
-    if !text.is_empty() && text.len() <= 512 && text.bytes().all(|byte| byte.is_ascii_graphic()) {
+    if is_image(&text) {
         return Ok(text);
     }
     let problem = format!("`{}` is not an image", text.escape_debug());

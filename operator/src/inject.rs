@@ -27,7 +27,6 @@ mod amounts;
 mod annotations;
 mod conflicts;
 mod container;
-mod lookups;
 mod mesh;
 mod metrics;
 mod mutate;
@@ -39,6 +38,7 @@ mod server;
 mod volumes;
 
 pub use amounts::{USUAL as USUAL_RESOURCES, parse as parse_resources};
+pub use annotations::is_image;
 pub use mesh::{Annotations, is_mesh_container, is_port_list};
 pub use metrics::{METRIC, Outcome};
 pub use refusal::Refusal;
@@ -48,29 +48,23 @@ pub use server::{MAX_BODY_BYTES, MAX_CONNECTIONS, Webhook, server_config};
 /// Path of the webhook.
 pub const PATH: &str = "/inject";
 
-/// The policies that pods may be bound to; a reflector's store in production. The methods without `async` run on the
-/// event loop and must not block.
+/// The objects that a review depends on, beside the pod.
 pub trait Policies: Send + Sync {
-    /// The policy with this name, if it is known.
+    /// The policy with this name, if it is valid and known without a request.
     fn get(&self, namespace: &str, name: &str) -> Option<Arc<LockPolicy>>;
 
-    /// Requests a policy that [`Policies::get`] does not know from its source, for a second or two at most. The default
-    /// does not request anything.
-    fn ask<'a>(
+    /// The same, but it may take a second or two to request an unknown policy. Users apply a policy and its pods
+    /// together, so a watch may deliver the policy after the pod's review.
+    fn find<'a>(
         &'a self,
-        _namespace: &'a str,
-        _name: &'a str,
+        namespace: &'a str,
+        name: &'a str,
     ) -> BoxFuture<'a, Option<Arc<LockPolicy>>> {
-        Box::pin(std::future::ready(None))
+        Box::pin(std::future::ready(self.get(namespace, name)))
     }
 
-    /// Annotations of a namespace, if they are known. Pods inherit some annotations for service meshes.
-    fn annotations(&self, _namespace: &str) -> Option<Annotations> {
-        None
-    }
-
-    /// Requests the annotations from their source, for a second or two at most. The default does not request anything.
-    fn ask_annotations<'a>(&'a self, _namespace: &'a str) -> BoxFuture<'a, Option<Annotations>> {
+    /// The annotations of a namespace, some of which its pods inherit; none if they cannot be read in a second or two.
+    fn annotations<'a>(&'a self, _namespace: &'a str) -> BoxFuture<'a, Option<Annotations>> {
         Box::pin(std::future::ready(None))
     }
 }

@@ -1,11 +1,15 @@
 //! Requests to the webhook, from the API server or from anywhere else.
 
-use std::sync::{Arc, LazyLock};
+use std::{
+    pin::pin,
+    sync::{Arc, LazyLock},
+    task::{Context, Poll, Waker},
+};
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use json_patch::{Patch, PatchOperation};
 use pawl_crds::LockPolicy;
-use pawl_operator::inject::{self, Config, Defaults, Outcome, Policies, PullPolicy};
+use pawl_operator::inject::{self, Config, Defaults, Outcome, Policies, PullPolicy, ReviewError};
 use serde_json::{Value, json};
 
 const NAMESPACE: &str = "bank";
@@ -75,8 +79,16 @@ fn review_of(pod: &Value) -> Value {
     })
 }
 
+fn answer(body: &[u8]) -> Result<(Value, Outcome), ReviewError> {
+    let review = pin!(inject::review(&CONFIG, body));
+    match review.poll(&mut Context::from_waker(Waker::noop())) {
+        Poll::Ready(answered) => answered,
+        Poll::Pending => panic!("a review waits although all policies are in memory"),
+    }
+}
+
 fn judge(body: &[u8]) {
-    let (answer, outcome) = match inject::review(&CONFIG, body) {
+    let (answer, outcome) = match answer(body) {
         Ok(answered) => answered,
         Err(error) => {
             assert!(!error.to_string().is_empty());
@@ -131,7 +143,7 @@ fn patched(asked: &Value, patch: &str) {
         }
         json_patch::patch(pod, std::slice::from_ref(step)).expect("the patch is for this pod");
     }
-    let (again, outcome) = inject::review(&CONFIG, asked.to_string().as_bytes()).unwrap();
+    let (again, outcome) = answer(asked.to_string().as_bytes()).unwrap();
     assert_eq!(
         outcome,
         Outcome::Unchanged,

@@ -69,35 +69,16 @@ pub(super) fn read(pod: Pod<'_>, refusals: &mut Vec<Refusal>) -> Settings {
         }
     };
     let [policies, port, admin_port, image, resources, socket, bypass] = KNOWN.map(&mut text);
-    let mut take = |found: Result<(), Refusal>| refusals.extend(found.err());
-    let mut settings = Settings {
-        policies: Vec::new(),
-        port: DEFAULT_PORT,
-        admin_port: DEFAULT_ADMIN_PORT,
-        image: None,
-        resources: None,
-        socket: false,
-        bypass_mesh: None,
+    let settings = Settings {
+        policies: valid(Some(names(policies)), refusals).unwrap_or_default(),
+        port: valid(port.map(|text| number(PORT, text)), refusals).unwrap_or(DEFAULT_PORT),
+        admin_port: valid(admin_port.map(|text| number(ADMIN_PORT, text)), refusals)
+            .unwrap_or(DEFAULT_ADMIN_PORT),
+        image: valid(image.map(reference), refusals),
+        resources: valid(resources.map(amounts::read), refusals),
+        socket: valid(socket.map(|text| yes_or_no(SOCKET, text)), refusals).unwrap_or(false),
+        bypass_mesh: valid(bypass.map(|text| yes_or_no(BYPASS_MESH, text)), refusals),
     };
-    take(names(policies).map(|names| settings.policies = names));
-    if let Some(text) = port {
-        take(number(PORT, text).map(|port| settings.port = port));
-    }
-    if let Some(text) = admin_port {
-        take(number(ADMIN_PORT, text).map(|port| settings.admin_port = port));
-    }
-    if let Some(text) = image {
-        take(reference(text).map(|image| settings.image = Some(image)));
-    }
-    if let Some(text) = resources {
-        take(amounts::read(text).map(|resources| settings.resources = Some(resources)));
-    }
-    if let Some(text) = socket {
-        take(yes_or_no(SOCKET, text).map(|socket| settings.socket = socket));
-    }
-    if let Some(text) = bypass {
-        take(yes_or_no(BYPASS_MESH, text).map(|bypass| settings.bypass_mesh = Some(bypass)));
-    }
     if settings.port == settings.admin_port {
         let problem = format!("{PORT} and {ADMIN_PORT} are both {}", settings.port);
         refusals.push(Refusal::new(ADMIN_PORT, problem, "use two different ports"));
@@ -105,17 +86,17 @@ pub(super) fn read(pod: Pod<'_>, refusals: &mut Vec<Refusal>) -> Settings {
     settings
 }
 
+/// The value of an annotation that is set and valid.
+fn valid<T>(parsed: Option<Result<T, Refusal>>, refusals: &mut Vec<Refusal>) -> Option<T> {
+    parsed?.map_err(|refusal| refusals.push(refusal)).ok()
+}
+
 fn unknown(name: &str) -> Option<Refusal> {
     if !name.starts_with(PREFIX) || KNOWN.contains(&name) || OURS.contains(&name) {
         return None;
     }
-    let nearest = KNOWN.iter().min_by_key(|known| distance(name, known));
-    let remedy = nearest.map(|nearest| format!("did you mean {nearest}?"));
-    Some(Refusal::new(
-        shown(name),
-        "unknown annotation",
-        remedy.unwrap_or_default(),
-    ))
+    let remedy = format!("remove it, or use one of {}", KNOWN.join(", "));
+    Some(Refusal::new(shown(name), "unknown annotation", remedy))
 }
 
 fn names(text: Option<&str>) -> Result<Vec<String>, Refusal> {
@@ -177,34 +158,15 @@ fn yes_or_no(name: &str, text: &str) -> Result<bool, Refusal> {
     }
 }
 
-/// `[host[:port]/]path[:tag][@digest]`. The API server accepts any text, and the kubelet would retry an invalid one for
-/// ever.
+/// Whether the text may be an image reference. The API server accepts any text, and the kubelet checks the grammar. This
+/// finds the usual mistakes earlier: an empty value, spaces, a template that was not filled in, a URL.
+pub fn is_image(text: &str) -> bool {
+    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"._-/:@[]".contains(&byte);
+    (1..=MAX_IMAGE).contains(&text.len()) && text.bytes().all(is_allowed) && !text.contains("//")
+}
+
 fn reference(text: &str) -> Result<String, Refusal> {
-    let (name, digest) = match text.split_once('@') {
-        Some((name, digest)) => (name, Some(digest)),
-        None => (text, None),
-    };
-    let digest_fits = digest.is_none_or(|digest| {
-        digest.split_once(':').is_some_and(|(algorithm, hex)| {
-            !algorithm.is_empty() && hex.len() >= 32 && hex.bytes().all(|b| b.is_ascii_hexdigit())
-        })
-    });
-    let (path, tag) = match name.rsplit_once(':') {
-        Some((path, tag)) if !tag.contains('/') => (path, Some(tag)),
-        _ => (name, None),
-    };
-    let word = |text: &str, more: &[u8]| {
-        let inner = |b: u8| b.is_ascii_alphanumeric() || more.contains(&b);
-        text.bytes()
-            .next()
-            .is_some_and(|b| b.is_ascii_alphanumeric() || b == b'_')
-            && text.bytes().all(inner)
-    };
-    let tag_fits = tag.is_none_or(|tag| tag.len() <= 128 && word(tag, b"._-"));
-    let mut parts = path.split('/');
-    let host_fits = parts.next().is_some_and(|host| word(host, b".-_:"));
-    let lower = |part: &str| word(part, b"._-") && !part.bytes().any(|b| b.is_ascii_uppercase());
-    if text.len() <= MAX_IMAGE && digest_fits && tag_fits && host_fits && parts.all(lower) {
+    if is_image(text) {
         return Ok(text.to_owned());
     }
     Err(Refusal::new(
@@ -212,23 +174,6 @@ fn reference(text: &str) -> Result<String, Refusal> {
         format!("{} is not an image reference", shown(text)),
         "use one such as registry.example.org/pawl-sidecar:1.0.0, or remove the annotation",
     ))
-}
-
-/// The number of characters to insert, delete or replace (Levenshtein distance). `a` may be as long as the name of an
-/// annotation.
-fn distance(a: &str, b: &str) -> usize {
-    let b: Vec<char> = b.chars().collect();
-    let mut row: Vec<usize> = (0..=b.len()).collect();
-    for (i, from) in a.chars().enumerate() {
-        let mut diagonal = row[0];
-        row[0] = i + 1;
-        for (j, to) in b.iter().enumerate() {
-            let changed = diagonal + usize::from(from != *to);
-            diagonal = row[j + 1];
-            row[j + 1] = changed.min(row[j] + 1).min(row[j + 1] + 1);
-        }
-    }
-    row[b.len()]
 }
 
 #[cfg(test)]

@@ -2,6 +2,7 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
+use futures::future::BoxFuture;
 use pawl_crds::LockPolicy;
 use serde_json::{Value, json};
 
@@ -20,8 +21,8 @@ impl Policies for KnownPolicies {
         found.flatten().cloned()
     }
 
-    fn annotations(&self, _namespace: &str) -> Option<Annotations> {
-        Some(Annotations::new())
+    fn annotations<'a>(&'a self, _namespace: &'a str) -> BoxFuture<'a, Option<Annotations>> {
+        Box::pin(std::future::ready(Some(Annotations::new())))
     }
 }
 

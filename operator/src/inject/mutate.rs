@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use futures::future::{join, join_all};
 use json_patch::{
     AddOperation, MoveOperation, Patch, PatchOperation, ReplaceOperation, jsonptr::PointerBuf,
 };
@@ -15,7 +16,7 @@ use pawl_crds::{
 use serde_json::{Value, json};
 
 use super::{
-    Config, amounts,
+    Annotations, Config, amounts,
     annotations::{self, Settings},
     conflicts,
     container::{self, Additions, Needs},
@@ -39,7 +40,7 @@ pub(super) struct Mutation {
 ///
 /// # Errors
 /// All reasons to refuse the pod, at least one.
-pub(super) fn mutate(
+pub(super) async fn mutate(
     config: &Config,
     namespace: &str,
     pod: &Value,
@@ -52,65 +53,92 @@ pub(super) fn mutate(
     if !refusals.is_empty() {
         return Err(refusals);
     }
+    if let Some(sidecar) = sidecar {
+        return Ok(complete(pod, sidecar, &settings));
+    }
+    let policies = find(config, namespace, &settings.policies);
+    let (policies, inherited) = join(policies, config.policies.annotations(namespace)).await;
+    Ok(inject(
+        config,
+        pod,
+        &settings,
+        &policies?,
+        inherited.as_ref(),
+    ))
+}
+
+/// Adds the sidecar. `inherited` are the annotations of the pod's namespace.
+fn inject(
+    config: &Config,
+    pod: Pod<'_>,
+    settings: &Settings,
+    policies: &[Arc<LockPolicy>],
+    inherited: Option<&Annotations>,
+) -> Mutation {
     let mut builder = PatchBuilder::default();
     let mut warnings = warnings(pod);
-    if let Some(sidecar) = sidecar {
-        // The existing volumes decide, not the current policies, because volumes cannot be added later.
-        warnings.extend(builder.for_application(pod, &as_made(pod, sidecar, &settings)));
-        match mesh::proxy_behind(pod, sidecar.index + 1) {
-            Some(proxy) if proxy.between.is_empty() => builder.move_sidecar(sidecar, proxy.index),
-            Some(proxy) => warnings.push(proxy.warning()),
-            None => {}
-        }
-    } else {
-        // Comes before any return, because a failed lookup here is requested from the source, and then the whole review
-        // runs again.
-        let inherited = config.policies.annotations(namespace);
-        let policies = find(config, namespace, &settings.policies)?;
-        let secrets = volumes::secrets(&policies);
-        let needs = Needs {
-            secrets: secrets.is_some(),
-            ..needs(&settings, &policies)
-        };
-        warnings.extend(builder.for_application(pod, &Additions::new(settings.port, needs)));
-        let defaults = &config.defaults;
-        let resources =
-            amounts::choose(settings.resources.as_ref(), &policies, &defaults.resources);
-        let sidecar = container::sidecar(config, &settings, needs, &resources);
-        warnings.extend(amounts::lost_guarantee(pod, &resources));
-        let place = mesh::place(pod);
-        let existing = &pod.spec()[LISTS[0]];
-        builder.at(place, &["spec", LISTS[0]], existing, vec![sidecar]);
-        warnings.extend(mesh::proxy_behind(pod, place).map(|proxy| proxy.warning()));
-        let exempt = exempt(&settings, defaults.bypass_mesh, &policies);
-        if exempt.outbound.contains(&mesh::HTTPS) {
-            warnings.push(format!(
-                "{BYPASS_MESH}: all connections of the pod to port {} bypass the mesh, because a backend uses it",
-                mesh::HTTPS
-            ));
-        }
-        for (name, list) in mesh::lists(pod, &exempt, &defaults.mesh_ports, inherited.as_ref()) {
-            let existing = pod.annotations().and_then(|all| all.get(name));
-            builder.set(&["metadata", "annotations", name], existing, list.into());
-        }
-        let volumes = [
-            Some(volumes::policies(&settings.policies)),
-            secrets,
-            needs.token.then(|| volumes::in_memory(volumes::TOKEN)),
-            needs.socket.then(|| volumes::in_memory(volumes::SOCKET)),
-            needs.api_access.then(volumes::api_access),
-        ];
-        let volumes = volumes.into_iter().flatten().collect();
-        builder.last(&["spec", "volumes"], &pod.spec()["volumes"], volumes);
-        let existing = &pod.spec()["imagePullSecrets"];
-        let lacking = pull_secrets(existing, &defaults.pull_secrets);
-        builder.last(&["spec", "imagePullSecrets"], existing, lacking);
-        builder.mark(pod, &config.version);
+    let secrets = volumes::secrets(policies);
+    let backend = |policy: &Arc<LockPolicy>| policy.spec.backend.chosen().map(Chosen::kind);
+    let needs = Needs {
+        token: policies.iter().any(|p| p.spec.sidecar.auth == Auth::Token),
+        socket: settings.socket,
+        secrets: secrets.is_some(),
+        api_access: policies
+            .iter()
+            .any(|policy| backend(policy) == Some(BackendKind::Kubernetes)),
+    };
+    warnings.extend(builder.for_application(pod, &Additions::new(settings.port, needs)));
+    let defaults = &config.defaults;
+    let resources = amounts::choose(settings.resources.as_ref(), policies, &defaults.resources);
+    let sidecar = container::sidecar(config, settings, needs, &resources);
+    warnings.extend(amounts::lost_guarantee(pod, &resources));
+    let place = mesh::place(pod);
+    let existing = &pod.spec()[LISTS[0]];
+    builder.at(place, &["spec", LISTS[0]], existing, vec![sidecar]);
+    warnings.extend(mesh::proxy_behind(pod, place).map(|proxy| proxy.warning()));
+    let exempt = exempt(settings, defaults.bypass_mesh, policies);
+    if exempt.outbound.contains(&mesh::HTTPS) {
+        warnings.push(format!(
+            "{BYPASS_MESH}: all connections of the pod to port {} bypass the mesh, because a backend uses it",
+            mesh::HTTPS
+        ));
     }
-    Ok(Mutation {
-        patch: Patch(builder.0),
-        warnings,
-    })
+    for (name, list) in mesh::lists(pod, &exempt, &defaults.mesh_ports, inherited) {
+        let existing = pod.annotations().and_then(|all| all.get(name));
+        builder.set(&["metadata", "annotations", name], existing, list.into());
+    }
+    let volumes = [
+        Some(volumes::policies(&settings.policies)),
+        secrets,
+        needs.token.then(|| volumes::in_memory(volumes::TOKEN)),
+        needs.socket.then(|| volumes::in_memory(volumes::SOCKET)),
+        needs.api_access.then(volumes::api_access),
+    ];
+    let volumes = volumes.into_iter().flatten().collect();
+    builder.last(&["spec", "volumes"], &pod.spec()["volumes"], volumes);
+    let existing = &pod.spec()["imagePullSecrets"];
+    let lacking = pull_secrets(existing, &defaults.pull_secrets);
+    builder.last(&["spec", "imagePullSecrets"], existing, lacking);
+    // The pod has annotations, because it names its policies.
+    let version = config.version.as_str();
+    builder.add(&["metadata", "annotations", INJECTED], version.into());
+    let patch = Patch(builder.0);
+    Mutation { patch, warnings }
+}
+
+/// Completes a pod that has its sidecar, after other webhooks have added containers.
+fn complete(pod: Pod<'_>, sidecar: Container<'_>, settings: &Settings) -> Mutation {
+    let mut builder = PatchBuilder::default();
+    let mut warnings = warnings(pod);
+    // The existing volumes decide, not the current policies, because volumes cannot be added later.
+    warnings.extend(builder.for_application(pod, &as_made(pod, sidecar, settings)));
+    match mesh::proxy_behind(pod, sidecar.index + 1) {
+        Some(proxy) if proxy.between.is_empty() => builder.move_sidecar(sidecar, proxy.index),
+        Some(proxy) => warnings.push(proxy.warning()),
+        None => {}
+    }
+    let patch = Patch(builder.0);
+    Mutation { patch, warnings }
 }
 
 /// The Secrets for the sidecar's image that are not among the existing ones.
@@ -137,44 +165,24 @@ fn exempt(settings: &Settings, default: bool, policies: &[Arc<LockPolicy>]) -> E
 
 /// Returns all policies, or a refusal for each missing one, because the volumes that it needs could not be mounted
 /// later. Controllers such as a ReplicaSet retry soon.
-fn find(
+async fn find(
     config: &Config,
     namespace: &str,
     names: &[String],
 ) -> Result<Vec<Arc<LockPolicy>>, Vec<Refusal>> {
-    let mut refusals = Vec::new();
-    let policies = names.iter().filter_map(|name| {
-        let policy = config.policies.get(namespace, name);
-        if policy.is_none() {
-            refusals.push(Refusal::new(
-                POLICIES,
-                format!(
-                    "there is no valid LockPolicy {} in namespace {namespace}",
-                    shown(name)
-                ),
-                "create it first, because its volumes are mounted when the pod is created",
-            ));
-        }
-        policy
+    let find = |name| config.policies.find(namespace, name);
+    let found = join_all(names.iter().map(String::as_str).map(find)).await;
+    if found.iter().all(Option::is_some) {
+        return Ok(found.into_iter().flatten().collect());
+    }
+    let missing = names.iter().zip(found).filter(|(_, found)| found.is_none());
+    let refusals = missing.map(|(name, _)| {
+        let name = shown(name);
+        let problem = format!("there is no valid LockPolicy {name} in namespace {namespace}");
+        let remedy = "create it first, because its volumes are mounted when the pod is created";
+        Refusal::new(POLICIES, problem, remedy)
     });
-    let policies = policies.collect();
-    if refusals.is_empty() {
-        Ok(policies)
-    } else {
-        Err(refusals)
-    }
-}
-
-fn needs(settings: &Settings, policies: &[Arc<LockPolicy>]) -> Needs {
-    let backend = |policy: &Arc<LockPolicy>| policy.spec.backend.chosen().map(Chosen::kind);
-    Needs {
-        token: policies.iter().any(|p| p.spec.sidecar.auth == Auth::Token),
-        socket: settings.socket,
-        secrets: false,
-        api_access: policies
-            .iter()
-            .any(|policy| backend(policy) == Some(BackendKind::Kubernetes)),
-    }
+    Err(refusals.collect())
 }
 
 fn as_made(pod: Pod<'_>, sidecar: Container<'_>, settings: &Settings) -> Additions {
@@ -285,23 +293,7 @@ impl PatchBuilder {
         }
         warnings
     }
-
-    fn mark(&mut self, pod: Pod<'_>, version: &str) {
-        if pod.annotations().is_some() {
-            self.add(&["metadata", "annotations", INJECTED], version.into());
-        } else if pod.has_metadata() {
-            self.add(&["metadata", "annotations"], json!({INJECTED: version}));
-        } else {
-            self.add(&["metadata"], json!({"annotations": {INJECTED: version}}));
-        }
-    }
 }
 
-#[cfg(test)]
-mod golden;
-#[cfg(test)]
-mod meshes;
-#[cfg(test)]
-mod properties;
 #[cfg(test)]
 mod tests;

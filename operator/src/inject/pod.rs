@@ -68,10 +68,6 @@ impl<'a> Pod<'a> {
         &self.0["spec"]
     }
 
-    pub(super) fn has_metadata(self) -> bool {
-        self.0["metadata"].is_object()
-    }
-
     pub(super) fn annotations(self) -> Option<&'a Map<String, Value>> {
         self.0["metadata"]["annotations"].as_object()
     }

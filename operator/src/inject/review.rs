@@ -60,7 +60,7 @@ impl ReviewError {
 ///
 /// # Errors
 /// [`ReviewError`] if the request cannot be answered with a review.
-pub fn review(config: &Config, body: &[u8]) -> Result<(Value, Outcome), ReviewError> {
+pub async fn review(config: &Config, body: &[u8]) -> Result<(Value, Outcome), ReviewError> {
     let review: Value = serde_json::from_slice(body).map_err(ReviewError::Json)?;
     if review["kind"] != META_KIND || review["apiVersion"] != META_API_VERSION_V1 {
         return Err(ReviewError::Kind);
@@ -74,7 +74,7 @@ pub fn review(config: &Config, body: &[u8]) -> Result<(Value, Outcome), ReviewEr
         return Err(ReviewError::NoUid);
     }
     let mut response = json!({"uid": uid, "allowed": true});
-    let outcome = match decide(config, request) {
+    let outcome = match decide(config, request).await {
         Verdict::Skip => Outcome::Skipped,
         Verdict::Deny(message) => {
             response["allowed"] = false.into();
@@ -103,7 +103,7 @@ enum Verdict {
     Deny(String),
 }
 
-fn decide(config: &Config, request: &Value) -> Verdict {
+async fn decide(config: &Config, request: &Value) -> Verdict {
     let deny = |message: &str| Verdict::Deny(message.to_owned());
     let kind = &request["kind"];
     let group = kind["group"].as_str().unwrap_or_default();
@@ -132,7 +132,7 @@ fn decide(config: &Config, request: &Value) -> Verdict {
     let Some(namespace) = namespaces.find(|namespace| !namespace.is_empty()) else {
         return deny("the request names no namespace");
     };
-    match mutate(config, namespace, pod) {
+    match mutate(config, namespace, pod).await {
         Ok(mutation) => Verdict::Allow(mutation),
         Err(refusals) => Verdict::Deny(refusal::joined(&refusals)),
     }

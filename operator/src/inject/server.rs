@@ -1,15 +1,15 @@
 //! The HTTPS server of the webhook.
 //!
 //! # Bounds
-//! There are at most [`MAX_CONNECTIONS`]: a new one closes the oldest idle connection, or waits until one is idle. A
-//! handshake, a head and a body may take [`TIMEOUT`] each. A body has at most [`MAX_BODY_BYTES`], and a connection at
-//! most [`MAX_STREAMS`] concurrent requests.
+//! There are at most [`MAX_CONNECTIONS`]. If none of them ends while a new one waits, all are closed after their pending
+//! reviews, so that idle clients cannot lock out the API server. A handshake and a body may take [`TIMEOUT`] each. A body
+//! has at most [`MAX_BODY_BYTES`], and a connection at most [`MAX_STREAMS`] concurrent requests.
 
-use std::{convert::Infallible, future::Future, pin::pin, sync::Arc, time::Duration};
+use std::{pin::pin, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use http::{
-    HeaderMap, Method, Request, Response, StatusCode,
+    Method, Request, Response, StatusCode,
     header::{ALLOW, CONTENT_TYPE, HeaderValue},
 };
 use http_body_util::{BodyExt, Full, LengthLimitError, Limited};
@@ -17,21 +17,18 @@ use hyper::body::{Body, Incoming};
 use pawl_kit::problem::Problem;
 use prometheus::Registry;
 use rustls::{ServerConfig, server::ResolvesServerCert};
-use serde_json::Value;
 use tokio::{net::TcpListener, time::timeout};
 use tokio_rustls::TlsAcceptor;
 
 use super::{
     Config, PATH,
-    lookups::Lookups,
     metrics::{Metrics, Outcome},
-    review::{ReviewError, review},
+    review::review,
 };
 
-mod connection;
-mod pool;
+mod connections;
 
-use pool::Pool;
+use connections::Connections;
 
 /// Maximum number of connections. An API server uses a few.
 pub const MAX_CONNECTIONS: usize = 256;
@@ -39,9 +36,9 @@ pub const MAX_CONNECTIONS: usize = 256;
 pub const MAX_BODY_BYTES: usize = 3 * 1024 * 1024;
 /// Maximum number of concurrent requests of one connection.
 const MAX_STREAMS: u32 = 128;
-/// Timeout of a handshake, of a head and of a body.
+/// Timeout of a handshake and of a body.
 const TIMEOUT: Duration = Duration::from_secs(5);
-/// How long pending reviews may take at shutdown.
+/// How long pending reviews may take when their connection is closed.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 /// The pause before the next accept when the system has no resources for a connection.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
@@ -87,25 +84,21 @@ impl Webhook {
         tls: Arc<ServerConfig>,
         shutdown: impl Future<Output = ()>,
     ) {
-        let mut pool = Pool::new(self.most);
+        let mut connections = Connections::default();
         let (tls, webhook) = (TlsAcceptor::from(tls), Arc::new(self));
         let mut shutdown = pin!(shutdown);
         loop {
             let accepted = tokio::select! {
                 biased;
                 () = &mut shutdown => break,
-                accepted = async {
-                    let accepted = listener.accept().await;
-                    pool.room().await;
-                    accepted
-                } => accepted,
+                accepted = listener.accept() => accepted,
             };
             match accepted {
                 Ok((stream, _)) => {
                     // If this fails, answers are delayed by acknowledgements, but still arrive.
                     let _ = stream.set_nodelay(true);
-                    let (tls, webhook) = (tls.clone(), Arc::clone(&webhook));
-                    pool.add(|marks| connection::serve(tls, stream, webhook, marks));
+                    connections.make_room(webhook.most).await;
+                    connections.serve(tls.accept(stream), Arc::clone(&webhook));
                 }
                 Err(error) => {
                     tracing::warn!(%error, "the webhook cannot accept a connection");
@@ -114,47 +107,27 @@ impl Webhook {
             }
         }
         drop(listener);
-        pool.drain(DRAIN_TIMEOUT).await;
-    }
-
-    /// Reviews a pod, and again if a policy that was unknown has been found.
-    async fn review(&self, body: &[u8]) -> Result<(Value, Outcome), ReviewError> {
-        let lookups = Arc::new(Lookups::new(Arc::clone(&self.config.policies)));
-        let config = Config {
-            policies: lookups.clone(),
-            ..self.config.clone()
-        };
-        let reviewed = review(&config, body);
-        if lookups.ask().await {
-            review(&config, body)
-        } else {
-            reviewed
-        }
+        connections.close().await;
     }
 
     /// Every error is an answer.
-    async fn answer(
-        &self,
-        request: Request<Incoming>,
-    ) -> Result<Response<Full<Bytes>>, Infallible> {
+    async fn answer(&self, request: Request<Incoming>) -> Response<Full<Bytes>> {
         if request.uri().path() != PATH {
-            let title = "Not found";
-            let problem = Problem::new(StatusCode::NOT_FOUND, "not_found", title);
-            return Ok(problem.to_response());
+            return Problem::new(StatusCode::NOT_FOUND, "not_found", "Not found").to_response();
         }
         if request.method() != Method::POST {
             let title = "Only POST is allowed";
             let problem = Problem::new(StatusCode::METHOD_NOT_ALLOWED, "method_not_allowed", title);
             let mut response = problem.to_response();
-            let headers: &mut HeaderMap = response.headers_mut();
-            headers.insert(ALLOW, HeaderValue::from_static("POST"));
-            return Ok(response);
+            let post = HeaderValue::from_static("POST");
+            response.headers_mut().insert(ALLOW, post);
+            return response;
         }
-        let answered = match read(request).await {
-            Ok(body) => self.review(&body).await.map_err(|error| error.problem()),
-            Err(problem) => Err(problem),
+        let answered = async {
+            let reviewed = review(&self.config, &read(request).await?).await;
+            reviewed.map_err(|error| error.problem())
         };
-        let (response, outcome) = match answered {
+        let (response, outcome) = match answered.await {
             Ok((answer, outcome)) => {
                 let mut response = Response::new(Full::from(answer.to_string()));
                 let json = HeaderValue::from_static("application/json");
@@ -167,7 +140,7 @@ impl Webhook {
             }
         };
         self.metrics.count(outcome);
-        Ok(response)
+        response
     }
 }
 

@@ -47,63 +47,60 @@ impl inject::Policies for Lookup {
         parse_policy(&policy).ok()
     }
 
-    fn ask<'a>(
+    fn find<'a>(
         &'a self,
         namespace: &'a str,
         name: &'a str,
     ) -> BoxFuture<'a, Option<Arc<LockPolicy>>> {
-        let client = self.watched.first().map(Policies::client);
         Box::pin(async move {
-            let api: Api<ObservedPolicy> = Api::namespaced(client?, namespace);
-            match tokio::time::timeout(TIMEOUT, api.get_opt(name)).await {
-                Ok(Ok(policy)) => parse_policy(&policy?).ok(),
-                Ok(Err(error)) => {
-                    tracing::warn!(namespace, policy = name, %error, "a policy could not be read");
-                    None
-                }
-                Err(_) => {
+            if let Some(policy) = self.get(namespace, name) {
+                return Some(policy);
+            }
+            let api: Api<ObservedPolicy> =
+                Api::namespaced(self.watched.first()?.client(), namespace);
+            let policy = read(api.get_opt(name)).await.inspect_err(|error| {
+                tracing::warn!(
+                    namespace,
+                    policy = name,
+                    error,
+                    "a policy could not be read"
+                );
+            });
+            parse_policy(&policy.ok()??).ok()
+        })
+    }
+
+    fn annotations<'a>(&'a self, namespace: &'a str) -> BoxFuture<'a, Option<Annotations>> {
+        Box::pin(async move {
+            let now = self.clock.now();
+            let is_fresh = |read: &Instant| now.saturating_since(*read) < MAX_AGE;
+            let kept = self.namespaces.lock().get(namespace).cloned();
+            if let Some((_, annotations)) = kept.filter(|(read, _)| is_fresh(read)) {
+                return Some(annotations);
+            }
+            let api: Api<Namespace> = Api::all(self.watched.first()?.client());
+            let found = read(api.get_metadata(namespace))
+                .await
+                .inspect_err(|error| {
                     tracing::warn!(
                         namespace,
-                        policy = name,
-                        "a policy could not be read: the API server did not answer in time"
+                        error,
+                        "a namespace could not be read, so Linkerd captures the admin port"
                     );
-                    None
-                }
-            }
+                });
+            let annotations = found.ok()?.metadata.annotations.unwrap_or_default();
+            let mut namespaces = self.namespaces.lock();
+            namespaces.retain(|_, (read, _)| is_fresh(read));
+            namespaces.insert(namespace.to_owned(), (now, annotations.clone()));
+            Some(annotations)
         })
     }
+}
 
-    fn annotations(&self, namespace: &str) -> Option<Annotations> {
-        let namespaces = self.namespaces.lock();
-        let (read, annotations) = namespaces.get(namespace)?;
-        let is_fresh = self.clock.now().saturating_since(*read) < MAX_AGE;
-        is_fresh.then(|| annotations.clone())
-    }
-
-    fn ask_annotations<'a>(&'a self, namespace: &'a str) -> BoxFuture<'a, Option<Annotations>> {
-        let client = self.watched.first().map(Policies::client);
-        let now = self.clock.now();
-        Box::pin(async move {
-            let api: Api<Namespace> = Api::all(client?);
-            let asked = tokio::time::timeout(TIMEOUT, api.get_metadata(namespace)).await;
-            match asked {
-                Ok(Ok(found)) => {
-                    let annotations = found.metadata.annotations.unwrap_or_default();
-                    let mut namespaces = self.namespaces.lock();
-                    namespaces.retain(|_, (read, _)| now.saturating_since(*read) < MAX_AGE);
-                    namespaces.insert(namespace.to_owned(), (now, annotations.clone()));
-                    Some(annotations)
-                }
-                Ok(Err(error)) => {
-                    tracing::warn!(namespace, %error, "a namespace cannot be asked for: Linkerd is not told of the admin port");
-                    None
-                }
-                Err(_) => {
-                    tracing::warn!(namespace, "a namespace was asked for without an answer");
-                    None
-                }
-            }
-        })
+async fn read<T>(call: impl Future<Output = kube::Result<T>>) -> Result<T, String> {
+    match tokio::time::timeout(TIMEOUT, call).await {
+        Ok(answer) => answer.map_err(|error| error.to_string()),
+        Err(_) => Err("the API server did not answer in time".to_owned()),
     }
 }
 
@@ -122,16 +119,17 @@ mod tests {
         api.put("/api/v1/namespaces/shop", annotated);
         let (policies, _writer) = Policies::new(client, None);
         let lookup = Lookup::new(vec![policies], clock);
-        assert_eq!(lookup.annotations("shop"), None);
-        let found = tokio::select! {
-            found = lookup.ask_annotations("shop") => found,
-            () = serving => None,
+        let reviews = async {
+            for (seconds, reads) in [(0, 1), (59, 0), (1, 1)] {
+                hand.advance(Duration::from_secs(seconds));
+                assert_eq!(lookup.annotations("shop").await.unwrap()["a"], "b");
+                assert_eq!(api.calls().len(), reads, "after {seconds} s more");
+            }
+            assert_eq!(lookup.annotations("bank").await, None);
         };
-        assert_eq!(found.unwrap()["a"], "b");
-        hand.advance(Duration::from_secs(59));
-        assert!(lookup.annotations("shop").is_some());
-        assert_eq!(lookup.annotations("bank"), None);
-        hand.advance(Duration::from_secs(1));
-        assert_eq!(lookup.annotations("shop"), None);
+        tokio::select! {
+            () = reviews => {}
+            () = serving => panic!("the API server ended"),
+        }
     }
 }

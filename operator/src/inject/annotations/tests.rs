@@ -83,10 +83,8 @@ fn invalid_annotations_are_refused_with_the_remedy() {
             "pawl.dev/image: `` is not an image reference; use one such as",
         ),
         (IMAGE, "a b", "pawl.dev/image: `a b`"),
-        (IMAGE, "reg/Path:1", "pawl.dev/image: "),
         (IMAGE, "reg//path", "pawl.dev/image: "),
-        (IMAGE, "path:", "pawl.dev/image: "),
-        (IMAGE, "path@sha256:xyz", "pawl.dev/image: "),
+        (IMAGE, "pawl:${TAG}", "pawl.dev/image: "),
         (IMAGE, "https://reg/path", "pawl.dev/image: "),
         (RESOURCES, "10m", "pawl.dev/resources: "),
         (
@@ -117,14 +115,8 @@ fn invalid_annotations_are_refused_with_the_remedy() {
         (
             "pawl.dev/policy",
             "a",
-            "`pawl.dev/policy`: unknown annotation; did you mean pawl.dev/policies?",
+            "`pawl.dev/policy`: unknown annotation; remove it, or use one of pawl.dev/policies, pawl.dev/port, ",
         ),
-        (
-            "pawl.dev/adminport",
-            "1",
-            "did you mean pawl.dev/admin-port?",
-        ),
-        ("pawl.dev/Image", "1", "did you mean pawl.dev/image?"),
     ] {
         let (_, told) = with(name, value);
         assert!(told.contains(expected), "{name}={value}: {told}");

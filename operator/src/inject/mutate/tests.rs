@@ -1,3 +1,4 @@
+use futures::FutureExt as _;
 use serde_json::{Value, json};
 
 use super::*;
@@ -5,6 +6,15 @@ use crate::inject::{
     fixtures::{NAMESPACE, config, minimal},
     refusal::joined,
 };
+
+mod golden;
+mod meshes;
+mod properties;
+
+fn mutate(config: &Config, namespace: &str, pod: &Value) -> Result<Mutation, Vec<Refusal>> {
+    let decided = super::mutate(config, namespace, pod).now_or_never();
+    decided.expect("the policies are in memory")
+}
 
 fn refused(pod: &Value) -> String {
     joined(&mutate(&config(), NAMESPACE, pod).unwrap_err())
@@ -125,7 +135,7 @@ fn all_faults_are_reported_at_once() {
     for part in [
         "pawl.dev/policies: names no policy",
         "pawl.dev/port: `0`",
-        "did you mean pawl.dev/policies?",
+        "unknown annotation; remove it, or use one of pawl.dev/policies",
         "spec.hostNetwork",
     ] {
         assert!(told.contains(part), "{part} in {told}");

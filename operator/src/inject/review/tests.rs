@@ -1,7 +1,13 @@
+use futures::FutureExt as _;
 use serde_json::json;
 
 use super::*;
 use crate::inject::fixtures::{config, minimal, review_of};
+
+fn review(config: &Config, body: &[u8]) -> Result<(Value, Outcome), ReviewError> {
+    let answered = super::review(config, body).now_or_never();
+    answered.expect("the policies are in memory")
+}
 
 fn ask(body: &Value) -> (Value, Outcome) {
     let (answer, outcome) = review(&config(), body.to_string().as_bytes()).unwrap();

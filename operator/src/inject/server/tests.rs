@@ -257,7 +257,7 @@ async fn idle_connections_stay_open_for_as_long_as_api_servers_keep_them() {
 }
 
 #[tokio::test]
-async fn the_oldest_idle_connection_is_closed_for_a_new_one_but_never_a_busy_one() {
+async fn at_the_limit_idle_connections_are_closed_and_pending_reviews_are_answered() {
     let mut server = Server::start(2).await;
     let mut busy = server.connect().await;
     let review = good();
@@ -268,13 +268,25 @@ async fn the_oldest_idle_connection_is_closed_for_a_new_one_but_never_a_busy_one
     busy.write_all(head.as_bytes()).await.unwrap();
     busy.write_all(&review[..10]).await.unwrap();
     let mut idle = server.connect().await;
-    idle.write_all(b"POST /inject HTTP/1.1\r\n").await.unwrap();
-    // The third connection is accepted, because the second is idle.
-    let (status, _) = timeout(TIMEOUT, server.call(POST, &review)).await.unwrap();
-    assert_eq!(status, 200);
-    assert!(is_closed(&mut idle).await);
-    busy.write_all(&review[10..]).await.unwrap();
-    assert_eq!(answer(&mut busy).await.0, 200);
+    let others = async {
+        assert!(is_closed(&mut idle).await);
+        busy.write_all(&review[10..]).await.unwrap();
+        answer(&mut busy).await
+    };
+    let both = async { tokio::join!(server.call(POST, &review), others) };
+    let (third, pending) = timeout(TIMEOUT, both).await.unwrap();
+    assert_eq!((third.0, pending.0), (200, 200));
+    server.end().await;
+}
+
+#[tokio::test]
+async fn a_head_that_never_ends_does_not_keep_others_out() {
+    let mut server = Server::start(1).await;
+    let mut stuck = server.connect().await;
+    stuck.write_all(b"POST /inject HTTP/1.1\r\n").await.unwrap();
+    let answered = timeout(DRAIN_TIMEOUT * 2, server.call(POST, &good())).await;
+    assert_eq!(answered.unwrap().0, 200);
+    assert!(is_closed(&mut stuck).await);
     server.end().await;
 }
 
