@@ -117,8 +117,8 @@ enum Phase<C> {
     Dialling,
     /// There is a connection, which may have been left since.
     Up(Arc<Open<C>>),
-    /// The backoff lasts until this instant. Calls fail with this error.
-    Paused(Instant, BackendError),
+    /// The backoff lasts until this instant. Calls fail with this error, which this version of the files caused.
+    Paused(Instant, BackendError, Option<Fingerprint>),
 }
 
 /// An answer, and whether its call was repeated.
@@ -184,7 +184,11 @@ impl<D: Dial> Link<D> {
             let is_down = self.shared.failures.load(Ordering::Relaxed) >= DOWN_AFTER;
             match &*phases.borrow_and_update() {
                 Phase::Up(open) => return Ok(Arc::clone(open)),
-                Phase::Paused(until, error) if is_down || *until > patient_until => {
+                // The backoff is about to end.
+                Phase::Paused(_, error, files)
+                    if backoff::is_configured(error.category())
+                        && self.dial().files() != *files => {}
+                Phase::Paused(until, error, _) if is_down || *until > patient_until => {
                     return Err(error.clone());
                 }
                 Phase::Down | Phase::Dialling | Phase::Paused(..) => {}
@@ -387,7 +391,7 @@ impl<D: Dial> Shared<D> {
         };
         let error = error.with_outcome(Outcome::NotApplied);
         self.phase
-            .send_replace(Phase::Paused(Instant::now() + pause, error));
+            .send_replace(Phase::Paused(Instant::now() + pause, error, files));
         async move {
             let slow = self.slow.lock().clone();
             let answers = async {
