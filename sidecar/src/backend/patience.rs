@@ -7,9 +7,9 @@ use tokio::time::Instant;
 
 /// The shortest limit. A healthy server answers faster, so a connection is rarely replaced without need.
 pub(super) const SHORTEST: Duration = Duration::from_millis(250);
-/// The limit is this fraction of the shortest ttl in use. A hold is renewed after a third of its ttl, so the remaining
+/// The limit is this fraction of the shortest ttl in use, or the second one after a silence. A hold is renewed after a third of its ttl, so the remaining
 /// time is sufficient for a new connection and several retries.
-const PARTS: u32 = 6;
+const PARTS: (u32, u32) = (6, 4);
 
 /// How long a silent connection is remembered.
 const MEMORY: Duration = Duration::from_secs(10);
@@ -55,7 +55,7 @@ impl Patience {
         }
     }
 
-    /// Records that a silent connection was replaced. The limit is twice as long for a while, so that a slow server or
+    /// Records that a silent connection was replaced. The limit is longer for a while, so that a slow server or
     /// machine is not overloaded with new connections.
     pub(super) fn ran_out(&self, now: Instant) {
         self.state.lock().silence = Some(now);
@@ -70,15 +70,10 @@ impl Patience {
     }
 
     pub(super) fn get(&self, now: Instant) -> Duration {
-        let patience = (self.shortest_ttl(now) / PARTS).max(SHORTEST);
-        let was_silent = self
-            .state
-            .lock()
-            .silence
-            .is_some_and(|at| now < at + MEMORY);
-        patience
-            .saturating_mul(1 + u32::from(was_silent))
-            .min(self.longest)
+        let silence = self.state.lock().silence;
+        let was_silent = silence.is_some_and(|at| now < at + MEMORY);
+        let parts = if was_silent { PARTS.1 } else { PARTS.0 };
+        (self.shortest_ttl(now) / parts).clamp(SHORTEST, self.longest)
     }
 }
 
@@ -103,12 +98,12 @@ mod tests {
     }
 
     #[test]
-    fn the_limit_doubles_after_a_silent_connection() {
+    fn the_limit_grows_after_a_silent_connection() {
         let start = Instant::now();
         let patience = Patience::default();
         patience.note(Duration::from_secs(100), start);
         patience.note(Duration::from_millis(1_800), start);
-        for expected in [300, 600, 600] {
+        for expected in [300, 450, 450] {
             assert_eq!(patience.get(start), Duration::from_millis(expected));
             patience.ran_out(start);
         }

@@ -66,7 +66,8 @@ async fn an_announced_failover_is_followed_without_a_call() {
     assert!(format!("{role:?}").contains("master"), "{role:?}");
 }
 
-/// Without `run`, the sidecar receives no announcement. It follows the failover when the old primary refuses a write.
+/// Without `run`, the sidecar receives no announcement. It follows the failover when the old primary refuses a write, and
+/// repeats that at the new one.
 #[tokio::test]
 async fn a_primary_that_was_demoted_is_left() {
     let set = SentinelSet::start(Duration::from_secs(60), None);
@@ -80,13 +81,6 @@ async fn a_primary_that_was_demoted_is_left() {
     set.fail_over();
     // No server listens there. During a synchronization, the replica would answer LOADING instead.
     let _: String = set.first().run(&["REPLICAOF", "127.0.0.1", "1"]);
-    let error = backend.release(&release(&hold, granted)).await.unwrap_err();
-    assert_eq!(
-        (error.category(), error.outcome()),
-        (Category::Unavailable, Outcome::NotApplied),
-        "{error}"
-    );
-    assert!(error.to_string().contains("is a replica"), "{error}");
     let released = backend.release(&release(&hold, granted)).await.unwrap();
     assert!(released.was_owner);
     assert!(take(&backend, &attempt()).await.token > granted.token);
