@@ -14,7 +14,7 @@ use std::{ffi::OsString, process::ExitCode, time::Duration};
 
 use clap::Parser;
 use k8s_openapi::api::core::v1::Pod;
-use kube::{Api, Client, api::PostParams, core::response::Status};
+use kube::{Api, Client, api::PostParams};
 use pawl_crds::{
     ApiDuration,
     names::{annotations, labels},
@@ -41,34 +41,20 @@ struct Args {
 
 /// Runs the subcommand; `args` begin with its name. Exits with 0 when the webhook answered, 1 when it did not, and 64
 /// for bad arguments.
-pub fn main(args: impl IntoIterator<Item = OsString>) -> ExitCode {
+pub async fn main(args: impl IntoIterator<Item = OsString>) -> ExitCode {
     let args: Args = match cli::parse(args) {
         Ok(args) => args,
         Err(code) => return code,
     };
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build();
-    let outcome = match runtime {
-        Ok(runtime) => runtime.block_on(async {
-            let client = Client::try_default().await.map_err(CheckError::Client)?;
-            check(client, &args.namespace, args.timeout.as_std()).await
-        }),
-        Err(error) => {
-            eprintln!("pawl-operator: {error}");
-            return ExitCode::FAILURE;
-        }
+    let checked = match Client::try_default().await {
+        Ok(client) => check(client, &args.namespace, args.timeout.as_std()).await,
+        Err(error) => Err(CheckError::Client(error)),
     };
-    match outcome {
-        Ok(()) => {
-            println!("the webhook answers");
-            ExitCode::SUCCESS
-        }
-        Err(error) => {
-            eprintln!("pawl-operator: {error}");
-            ExitCode::FAILURE
-        }
+    match &checked {
+        Ok(()) => println!("the webhook answers"),
+        Err(error) => eprintln!("pawl-operator: {error}"),
     }
+    ExitCode::from(u8::from(checked.is_err()))
 }
 
 /// Why the check failed.
@@ -87,38 +73,25 @@ pub enum CheckError {
     },
 }
 
-impl CheckError {
-    /// A stable word for the cause.
-    pub const fn category(&self) -> &'static str {
-        match self {
-            Self::Client(_) => "client",
-            Self::Timeout { .. } => "silent",
-        }
-    }
-}
-
-/// The result of one attempt.
-#[derive(Debug, PartialEq, Eq)]
-enum Verdict {
-    Works,
-    NotYet(String),
-}
-
 /// Retries until the webhook answers, for at most `within`. Cancel safe.
 ///
 /// # Errors
 /// [`CheckError::Timeout`] with the result of the last attempt.
 pub async fn check(client: Client, namespace: &str, within: Duration) -> Result<(), CheckError> {
+    let pods: Api<Pod> = Api::namespaced(client, namespace);
+    let dry_run = PostParams {
+        dry_run: true,
+        ..PostParams::default()
+    };
     let mut last = "not tried".to_owned();
     let tries = async {
         loop {
-            match once(&client, namespace).await {
-                Verdict::Works => return,
-                Verdict::NotYet(why) => {
-                    tracing::info!(why, "the webhook does not answer yet");
-                    last = why;
-                }
-            }
+            last = match pods.create(&dry_run, &pod()).await {
+                Ok(_) => format!("no webhook reviews pods of the namespace {namespace}"),
+                Err(kube::Error::Api(status)) if is_denied(&status.message) => return,
+                Err(kube::Error::Api(status)) => status.message,
+                Err(error) => error.to_string(),
+            };
             tokio::time::sleep(RETRY_PERIOD).await;
         }
     };
@@ -126,28 +99,10 @@ pub async fn check(client: Client, namespace: &str, within: Duration) -> Result<
     ended.map_err(|_| CheckError::Timeout { within, last })
 }
 
-async fn once(client: &Client, namespace: &str) -> Verdict {
-    let pods: Api<Pod> = Api::namespaced(client.clone(), namespace);
-    let dry_run = PostParams {
-        dry_run: true,
-        ..PostParams::default()
-    };
-    match pods.create(&dry_run, &pod()).await {
-        Ok(_) => Verdict::NotYet(format!(
-            "no webhook reviews pods of the namespace {namespace}"
-        )),
-        Err(kube::Error::Api(status)) => classify(&status),
-        Err(error) => Verdict::NotYet(error.to_string()),
-    }
-}
-
-fn classify(status: &Status) -> Verdict {
-    let denied = format!("admission webhook \"{WEBHOOK}\" denied the request");
-    if status.message.contains(&denied) {
-        Verdict::Works
-    } else {
-        Verdict::NotYet(status.message.clone())
-    }
+fn is_denied(message: &str) -> bool {
+    message.contains(&format!(
+        "admission webhook \"{WEBHOOK}\" denied the request"
+    ))
 }
 
 /// A pod that has the label, names no policy, and is admitted to namespaces that enforce the `restricted` standard.
@@ -179,20 +134,16 @@ fn pod() -> Pod {
 mod tests {
     use super::*;
 
-    fn verdict(message: &str) -> Verdict {
-        classify(&Status::failure(message, "Forbidden"))
-    }
-
     #[test]
     fn only_a_refusal_by_the_webhook_proves_that_it_works() {
         let denied = "admission webhook \"inject.pawl.dev\" denied the request: pawl.dev/policies: names no policy";
-        assert_eq!(verdict(denied), Verdict::Works);
+        assert!(is_denied(denied));
         for other in [
             "Internal error occurred: failed calling webhook \"inject.pawl.dev\": failed to call webhook: connection refused",
             "admission webhook \"other.example.org\" denied the request: no",
             "pods is forbidden: User \"x\" cannot create resource \"pods\"",
         ] {
-            assert_eq!(verdict(other), Verdict::NotYet(other.to_owned()));
+            assert!(!is_denied(other), "{other}");
         }
     }
 

@@ -10,19 +10,9 @@ use pawl_operator::{
 };
 
 fn main() -> ExitCode {
-    let mut args = std::env::args_os().skip(1).peekable();
-    if args.peek().is_some_and(|word| word == "check-webhook") {
-        return check::main(args);
-    }
-    let config = match Config::from_args(std::env::args_os()) {
-        Ok(config) => config,
-        Err(code) => return code,
-    };
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build();
-    match runtime {
-        Ok(runtime) => runtime.block_on(serve(config)),
+    let mut runtime = tokio::runtime::Builder::new_current_thread();
+    match runtime.enable_all().build() {
+        Ok(runtime) => runtime.block_on(start()),
         Err(error) => {
             eprintln!("{PROGRAM}: the event loop cannot be created: {error}");
             ExitCode::FAILURE
@@ -30,7 +20,15 @@ fn main() -> ExitCode {
     }
 }
 
-async fn serve(config: Config) -> ExitCode {
+async fn start() -> ExitCode {
+    let mut args = std::env::args_os().skip(1).peekable();
+    if args.peek().is_some_and(|word| word == "check-webhook") {
+        return check::main(args).await;
+    }
+    let config = match Config::from_args(std::env::args_os()) {
+        Ok(config) => config,
+        Err(code) => return code,
+    };
     let options = telemetry::Options {
         service: PROGRAM,
         version: env!("CARGO_PKG_VERSION"),
