@@ -14,7 +14,7 @@ use pawl_lock::Instant;
 use serde_json::{Value, json};
 use tower_test::mock::{self, Handle, SendResponse};
 
-type Answer = Response<UnsyncBoxBody<Bytes, Infallible>>;
+type ApiResponse = Response<UnsyncBoxBody<Bytes, Infallible>>;
 type Watch = mpsc::UnboundedSender<Result<Frame<Bytes>, Infallible>>;
 
 /// How the API server treats calls.
@@ -46,16 +46,16 @@ pub(crate) struct Call {
 
 /// An API server in memory with objects, `resourceVersion`s and watches. [`Behavior`] makes it fail. Clones share it.
 #[derive(Clone)]
-pub(crate) struct FakeApi(Arc<Mutex<State>>);
+pub(crate) struct FakeApi(Arc<Mutex<FakeCluster>>);
 
-struct State {
+struct FakeCluster {
     clock: Clock,
     behavior: Behavior,
     version: u64,
     objects: BTreeMap<String, Value>,
     watches: Vec<(Selection, Watch)>,
     calls: Vec<Call>,
-    unanswered: Vec<SendResponse<Answer>>,
+    unanswered: Vec<SendResponse<ApiResponse>>,
     race: Option<(&'static str, Value)>,
     /// Calls to paths that begin with this are refused with this code.
     refused_below: Option<(&'static str, u16)>,
@@ -139,8 +139,8 @@ impl Selection {
 impl FakeApi {
     /// An empty API server, a client of it, and a future that has to run beside the test.
     pub(crate) fn new(clock: Clock) -> (Self, Client, impl Future<Output = ()>) {
-        let (service, calls) = mock::pair::<Request<Body>, Answer>();
-        let api = Self(Arc::new(Mutex::new(State {
+        let (service, calls) = mock::pair::<Request<Body>, ApiResponse>();
+        let api = Self(Arc::new(Mutex::new(FakeCluster {
             clock,
             behavior: Behavior::Normal,
             version: 0,
@@ -223,7 +223,7 @@ impl FakeApi {
         }
     }
 
-    async fn serve(self, mut calls: Handle<Request<Body>, Answer>) {
+    async fn serve(self, mut calls: Handle<Request<Body>, ApiResponse>) {
         while let Some((request, answer)) = calls.next_request().await {
             let (parts, body) = request.into_parts();
             let body = body.collect().await.unwrap().to_bytes();
@@ -245,12 +245,12 @@ impl FakeApi {
         }
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
+    fn state(&self) -> MutexGuard<'_, FakeCluster> {
         self.0.lock()
     }
 }
 
-impl State {
+impl FakeCluster {
     fn put(&mut self, path: &'static str, object: Value) {
         let selection = Selection::of(&Uri::from_static(path));
         let name = selection.name.clone().unwrap_or_default();
@@ -264,7 +264,7 @@ impl State {
         headers: &HeaderMap,
         body: Value,
         behavior: Behavior,
-    ) -> Option<Answer> {
+    ) -> Option<ApiResponse> {
         if *method != Method::GET
             && let Some((path, object)) = self.race.take()
         {
@@ -323,7 +323,8 @@ impl State {
             return there.ok_or(404);
         }
         for field in ["resourceVersion", "uid"] {
-            let expected = &body["metadata"][field];
+            let conditions = body.get("preconditions").unwrap_or(&body["metadata"]);
+            let expected = &conditions[field];
             let differs =
                 |there: &Value| !expected.is_null() && there["metadata"][field] != *expected;
             if there.as_ref().is_some_and(differs) {
@@ -343,8 +344,11 @@ impl State {
                 }
                 Ok(self.store(selection, &name, there))
             }
-            (&Method::PATCH, None) if body.get("kind").is_some() && !selection.is_status => {
-                Ok(self.store(selection, &name, body))
+            (&Method::DELETE, Some(there)) => {
+                let key = selection.key(&name);
+                self.objects.remove(&key);
+                self.notify_watches("DELETED", &key, &there);
+                Ok(there)
             }
             _ => Err(404),
         }
@@ -377,7 +381,7 @@ impl State {
         object
     }
 
-    fn watch(&mut self, selection: Selection, uri: &Uri) -> Answer {
+    fn watch(&mut self, selection: Selection, uri: &Uri) -> ApiResponse {
         let (watch, events) = mpsc::unbounded();
         // Changes between the list and the start of the watch.
         let query = uri.query().unwrap_or_default();
@@ -426,7 +430,7 @@ fn failure(code: u16) -> Value {
     json!({"kind": "Status", "apiVersion": "v1", "status": "Failure", "code": code, "reason": reason, "message": "no"})
 }
 
-fn response(code: u16, body: UnsyncBoxBody<Bytes, Infallible>) -> Answer {
+fn response(code: u16, body: UnsyncBoxBody<Bytes, Infallible>) -> ApiResponse {
     let response = Response::builder().status(code);
     response.body(body).unwrap()
 }

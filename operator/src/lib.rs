@@ -6,6 +6,7 @@
 //! - It never reads Secrets.
 //! - All replicas serve the webhook; only the leader writes ConfigMaps and status.
 
+mod api;
 pub mod certs;
 pub mod check;
 pub mod cli;
@@ -16,3 +17,4 @@ pub mod leader;
 pub mod metrics;
 pub mod policy;
 pub mod run;
+mod watch;

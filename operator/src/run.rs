@@ -2,8 +2,8 @@
 
 use std::{io, net::SocketAddr, sync::Arc, time::Duration};
 
-use futures::future::join_all;
-use kube::{Client, runtime::reflector::store::Writer};
+use futures::{StreamExt as _, future::join_all};
+use kube::{Api, Client, runtime::reflector::Store};
 use pawl_kit::{
     admin::{Admin, AdminServer, Readiness},
     clock::Clock,
@@ -11,16 +11,19 @@ use pawl_kit::{
     listen::listen,
     metrics::{BuildInfo, registry},
 };
-use serde_json::json;
+use prometheus::IntGauge;
+use serde_json::{Value, json};
 use tokio::net::TcpListener;
 
 use crate::{
+    api::scoped,
     certs::{self, Certs},
     cli::{CertsFrom, Config},
     inject::{self, Webhook},
-    leader::{self, Election, Leadership},
+    leader::{self, Election},
     metrics::Metrics,
-    policy::{Controller, Lookup, ObservedPolicy, Parts, Policies},
+    policy::{Controller, Lookup, ObservedPolicy},
+    watch::watch,
 };
 
 /// Time that the servers get to finish after linger and drain timeout have passed.
@@ -75,36 +78,23 @@ pub async fn run(config: Config) -> Result<(), RunError> {
         revision: option_env!("PAWL_REVISION").unwrap_or("unknown"),
     })?;
     let metrics = Metrics::register(&registry)?;
-    let election = Election::new(
-        client.clone(),
-        leader::Config {
-            namespace: config.namespace.clone(),
-            name: format!("{}-operator", config.release),
-            replica: config.pod_name.clone(),
-            clock: clock.clone(),
-            gauge: metrics.leader.clone(),
-        },
-    );
-    let leadership = election.leadership();
-    let (watched, writers) = policies(&config, &client);
-    let controllers = controllers(&config, &watched, |namespace, policies| {
-        let parts = Parts {
-            client: client.clone(),
-            namespace,
-            policies,
-            leadership: leadership.clone(),
-            instance: config.pod_name.clone(),
-            clock: clock.clone(),
-            metrics: metrics.clone(),
-        };
-        Controller::new(parts, &readiness)
-    });
+    // `reviewed` starts after the last review is done, because reviews need policies and certificates until then.
+    let (drain, reviewed) = (Drain::new(), Drain::new());
+    let mut tasks = Tasks::new();
+    let policies = watch_policies(&config, &client, &readiness, &reviewed, &mut tasks);
     let source = certificates(&config, client.clone());
     let certs = Certs::new(source, clock.clone(), &readiness, &registry)?;
     let tls = inject::server_config(certs.resolver());
-    let webhook = Webhook::new(injection(&config, &watched, &clock), &registry)?;
+    let injection = inject::Config {
+        image: config.sidecar_image.clone(),
+        pull_policy: config.sidecar_image_pull_policy,
+        version: env!("CARGO_PKG_VERSION").to_owned(),
+        policies: Arc::new(Lookup::new(client.clone(), policies.clone(), clock.clone())),
+        defaults: config.defaults.clone(),
+    };
+    let webhook = Webhook::new(injection, &registry)?;
     let listener = bind(config.webhook_listen)?;
-    let status = status(leadership, watched.clone());
+    let status = status(metrics.leader.clone(), policies);
     let admin = Admin::new(readiness.clone(), registry, status);
     let admin = AdminServer::bind(config.admin, admin);
     let admin = admin.map_err(|source| RunError::Bind {
@@ -113,15 +103,18 @@ pub async fn run(config: Config) -> Result<(), RunError> {
     })?;
     tracing::info!(address = %admin.local_addr(), "admin server listening");
 
-    // `reviewed` starts after the last review is done, because reviews need policies and certificates until then.
-    let (drain, reviewed) = (Drain::new(), Drain::new());
-    let mut tasks = Tasks::new();
     tasks.onlooker("signals", signals.run(drain.clone()));
-    watch(&mut tasks, &reviewed, &readiness, &watched, writers);
     let certs = until(reviewed.signal().draining(), certs.run());
     tasks.essential("certificates", certs);
     tasks.essential("admin", admin.run(reviewed.signal().draining()));
-    lead(&mut tasks, &drain, election, controllers);
+    let controller = Controller {
+        client,
+        instance: config.pod_name.clone(),
+        clock,
+        metrics,
+        readiness: readiness.clone(),
+    };
+    tasks.essential("leader", lead(config.clone(), controller, drain.signal()));
     let ending = ending(drain.signal(), readiness, config.linger);
     tasks.essential("webhook", async move {
         webhook.serve(listener, tls, ending).await;
@@ -141,65 +134,44 @@ fn scopes(config: &Config) -> Vec<Option<&str>> {
     namespaces.map(|name| Some(name.as_str())).collect()
 }
 
-/// A store of policies for each watched namespace, and the writers that fill them.
-fn policies(config: &Config, client: &Client) -> (Vec<Policies>, Vec<Writer<ObservedPolicy>>) {
-    let scopes = scopes(config).into_iter();
-    scopes
-        .map(|namespace| Policies::new(client.clone(), namespace))
-        .unzip()
-}
-
-fn controllers(
+/// The policies for the webhook, kept up to date until `reviewed`. The operator is ready once all have been listed.
+fn watch_policies(
     config: &Config,
-    watched: &[Policies],
-    make: impl Fn(Option<String>, Policies) -> Controller,
-) -> Vec<Controller> {
-    let scopes = scopes(config).into_iter().zip(watched);
-    scopes
-        .map(|(namespace, policies)| make(namespace.map(str::to_owned), policies.clone()))
-        .collect()
-}
-
-fn injection(config: &Config, watched: &[Policies], clock: &Clock) -> inject::Config {
-    inject::Config {
-        image: config.sidecar_image.clone(),
-        pull_policy: config.sidecar_image_pull_policy,
-        version: env!("CARGO_PKG_VERSION").to_owned(),
-        policies: Arc::new(Lookup::new(watched.to_vec(), clock.clone())),
-        defaults: config.defaults.clone(),
-    }
-}
-
-/// Keeps the policies up to date until `reviewed`. The operator is ready once all of them have been listed.
-fn watch(
-    tasks: &mut Tasks,
-    reviewed: &Drain,
+    client: &Client,
     readiness: &Readiness,
-    watched: &[Policies],
-    writers: Vec<Writer<ObservedPolicy>>,
-) {
-    for (policies, writer) in watched.iter().zip(writers) {
-        let concern = readiness.concern("watch/lockpolicies");
-        let watch = policies.clone().watch(writer, concern);
-        tasks.essential("policies", until(reviewed.signal().draining(), watch));
-    }
-    let latch = readiness.latch("policies");
-    let watched = watched.to_vec();
-    let known = async move {
-        join_all(watched.iter().map(Policies::wait_until_listed)).await;
-        latch.release();
+    reviewed: &Drain,
+    tasks: &mut Tasks,
+) -> Vec<Store<ObservedPolicy>> {
+    let latch = Arc::new(readiness.latch("policies"));
+    let watch = |namespace| {
+        let trim = |policy: &mut ObservedPolicy| policy.status = Value::Null;
+        let (store, mut changes) = watch(scoped(client, namespace), "", trim, readiness);
+        let mut latch = Some(Arc::clone(&latch));
+        let watching = async move {
+            while changes.next().await.is_some() {
+                drop(latch.take());
+            }
+        };
+        tasks.essential("policies", until(reviewed.signal().draining(), watching));
+        store
     };
-    tasks.background("policies known", until(reviewed.signal().draining(), known));
+    scopes(config).into_iter().map(watch).collect()
 }
 
-fn lead(tasks: &mut Tasks, drain: &Drain, election: Election, controllers: Vec<Controller>) {
-    let signal = drain.signal();
-    tasks.essential("leader", async move {
-        let lead = || async {
-            join_all(controllers.iter().map(Controller::lead)).await;
-        };
-        election.run(signal, lead).await;
-    });
+/// Takes part in the election, and runs the controller while this replica leads.
+async fn lead(config: Config, controller: Controller, drain: Signal) {
+    let election = Election {
+        leases: Api::namespaced(controller.client.clone(), &config.namespace),
+        name: format!("{}-operator", config.release),
+        identity: leader::identity(&config.pod_name),
+        clock: controller.clock.clone(),
+        gauge: controller.metrics.leader.clone(),
+    };
+    let work = || async {
+        let scopes = scopes(&config).into_iter();
+        join_all(scopes.map(|namespace| controller.lead(namespace))).await;
+    };
+    election.run(drain, work).await;
 }
 
 /// Resolves when the webhook stops accepting new reviews. The pod becomes unready at the start of the drain, but API
@@ -243,15 +215,12 @@ fn bind(address: SocketAddr) -> Result<TcpListener, RunError> {
 }
 
 /// The document that `/status` serves.
-fn status(
-    leadership: Leadership,
-    policies: Vec<Policies>,
-) -> impl Fn() -> serde_json::Value + Send + Sync + 'static {
+fn status(leader: IntGauge, policies: Vec<Store<ObservedPolicy>>) -> impl Fn() -> Value {
     move || {
-        let known: usize = policies.iter().map(|policies| policies.store().len()).sum();
+        let known: usize = policies.iter().map(Store::len).sum();
         json!({
             "version": env!("CARGO_PKG_VERSION"),
-            "isLeader": leadership.is_leading(),
+            "isLeader": leader.get() == 1,
             "policies": known,
         })
     }

@@ -8,7 +8,7 @@
 # The policies as the sidecars mount them; {{ include "pawl.operator" . }}-configmaps narrows it to those.
 - apiGroups: [""]
   resources: [configmaps]
-  verbs: [get, list, watch, create, patch, delete]
+  verbs: [get, list, watch, create, update, delete]
 # To touch pods that are out of sync; {{ include "pawl.operator" . }}-pods narrows it to one annotation.
 - apiGroups: [""]
   resources: [pods]

@@ -44,7 +44,7 @@ fn watched(raw: Value) {
         return;
     };
     let _ = observed.status();
-    if validate(&observed).fault.is_some() {
+    if validate(&observed).is_err() {
         return;
     }
     let map = render::config_map(&observed);

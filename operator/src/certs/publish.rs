@@ -12,13 +12,12 @@ use k8s_openapi::{
 };
 use kube::{
     Api,
-    api::{ListParams, Patch, PatchParams},
+    api::{ListParams, Patch},
     runtime::{
         WatchStreamExt as _,
         watcher::{self, watch_object},
     },
 };
-use pawl_crds::names::FIELD_MANAGER;
 use pawl_kit::{admin::Concern, clock::Clock};
 use rand::RngExt as _;
 use rustls::pki_types::CertificateDer;
@@ -29,7 +28,7 @@ use super::{
     SelfSignedConfig,
     bundle::{self, MergeInput},
 };
-use crate::leader::{CallError, call};
+use crate::api::{CallError, call, patch_params};
 
 /// Shortest and longest pause after an error. Pauses have full jitter.
 const BACKOFF: (Duration, Duration) = (Duration::from_millis(200), Duration::from_secs(30));
@@ -195,12 +194,8 @@ impl Publisher {
             "metadata": {"resourceVersion": current.metadata.resource_version},
             "webhooks": webhooks,
         });
-        let params = PatchParams {
-            field_manager: Some(FIELD_MANAGER.to_owned()),
-            ..PatchParams::default()
-        };
         let patch = Patch::Strategic(&patch);
-        call(api.patch(&self.config.configuration, &params, &patch)).await?;
+        call(api.patch(&self.config.configuration, &patch_params(), &patch)).await?;
         tracing::info!(
             configuration = self.config.configuration,
             "wrote the caBundle"

@@ -1,193 +1,194 @@
-//! The leader's controller: watches of ConfigMaps and pods, a queue of policies and a queue of pods.
+//! The leader's work: one of kube's controllers reconciles policies, and a second one keeps pods in sync.
+//!
+//! They deduplicate requests, never work on the same object twice at the same time, and requeue an object after the pause
+//! that its last run returned.
 
-use std::{
-    collections::BTreeSet,
-    sync::{Arc, atomic::AtomicBool},
-    time::Duration,
-};
+use std::{collections::HashMap, future::ready, sync::Arc, time::Duration};
 
+use futures::{SinkExt as _, Stream, StreamExt as _, channel::mpsc, stream};
+use k8s_openapi::api::core::v1::{ConfigMap, Pod};
 use kube::{
     Client,
-    runtime::reflector::{self, ObjectRef},
+    runtime::{
+        self,
+        controller::Config,
+        reflector::{ObjectRef, Store},
+        watcher::DefaultBackoff,
+    },
 };
 use parking_lot::Mutex;
-use pawl_kit::{
-    admin::{Concern, Readiness},
-    clock::Clock,
-};
-use tokio::sync::mpsc;
+use pawl_kit::{admin::Readiness, clock::Clock};
 
 use super::{
-    Policies,
+    ObservedPolicy,
     apply::Writer,
-    bindings::Bindings,
-    context::Context,
-    failures::Failures,
     fetch::Fetch,
-    lanes::Lanes,
-    observed::api,
-    pod::{self, PodState},
-    record::{self, Record, Written},
+    pod,
+    reconcile::{reconcile, retry},
     render,
-    reports::Reports,
+    sidecars::Sidecars,
+    sweep::sweep,
+    sync::sync_pod,
 };
-use crate::{leader::Leadership, metrics::Metrics};
+use crate::{
+    api::scoped,
+    metrics::Metrics,
+    watch::{is_deleted, watch},
+};
 
-mod queues;
-mod watches;
-
-use watches::watch;
-
-/// Capacity of the channels that feed the queues.
+/// How many policies are reconciled at the same time.
+const MAX_POLICIES: u16 = 16;
+/// How many sidecars are asked at the same time. It is high, because each one that does not answer costs a whole timeout.
+const MAX_PODS: u16 = 256;
+/// Capacity of the channels between the controllers.
 const BACKLOG: usize = 1024;
+/// How long changes are collected, so that a policy is not reconciled for each of its pods. The delay also gives the
+/// kubelet time to see a new ConfigMap before the pod is touched.
+const BATCH_PERIOD: Duration = Duration::from_millis(100);
 
-/// How often pods without a sidecar are counted, and records of deleted policies are checked.
-const COUNT_INTERVAL: Duration = Duration::from_secs(10);
-
-/// Reconciles the policies of one namespace, or of all, while this replica leads.
+/// Reconciles policies while this replica leads.
 pub struct Controller {
-    parts: Parts,
-    config_maps_concern: Concern,
-    pods_concern: Concern,
-}
-
-/// The dependencies of a [`Controller`].
-pub struct Parts {
     /// Client of the API server.
     pub client: Client,
-    /// The namespace to watch; none means all.
-    pub namespace: Option<String>,
-    /// The policies of that namespace.
-    pub policies: Policies,
-    /// Whether this replica leads, which each write checks.
-    pub leadership: Leadership,
     /// Name of this replica, which events show.
     pub instance: String,
-    /// The clock that timeouts are counted on.
+    /// The clock that waits are counted on.
     pub clock: Clock,
     /// The operator's metrics.
     pub metrics: Metrics,
+    /// Shows the watches that fail.
+    pub readiness: Readiness,
+}
+
+/// State that all reconciles share. It is created again each time this replica becomes the leader.
+pub(super) struct Context {
+    pub(super) policies: Store<ObservedPolicy>,
+    pub(super) config_maps: Store<ConfigMap>,
+    pub(super) pods: Store<Pod>,
+    pub(super) sidecars: Mutex<Sidecars>,
+    /// The backoff of each policy whose last reconcile failed.
+    pub(super) backoffs: Mutex<HashMap<ObjectRef<ObservedPolicy>, DefaultBackoff>>,
+    pub(super) fetch: Fetch,
+    pub(super) writer: Writer,
+    pub(super) clock: Clock,
+    pub(super) metrics: Metrics,
+    /// Takes the pods whose sidecars have reported something new.
+    pub(super) reported: mpsc::Sender<Vec<Arc<Pod>>>,
 }
 
 impl Controller {
-    /// Prepares a controller; [`Controller::lead`] starts it.
-    pub fn new(parts: Parts, readiness: &Readiness) -> Self {
-        Self {
-            parts,
-            config_maps_concern: readiness.concern("watch/configmaps"),
-            pods_concern: readiness.concern("watch/pods"),
+    /// Watches and reconciles one namespace, or all, until it is dropped.
+    pub async fn lead(&self, namespace: Option<&str>) {
+        let (client, readiness) = (&self.client, &self.readiness);
+        let (policies, mut policy_changes) =
+            watch(scoped(client, namespace), "", |_| {}, readiness);
+        let (ours, bound) = (render::selector(), pod::selector());
+        let (maps, mut map_changes) = watch(scoped(client, namespace), &ours, |_| {}, readiness);
+        let (pods, mut pod_changes) =
+            watch(scoped(client, namespace), &bound, pod::trim, readiness);
+        // Before the lists are complete, objects look as if they were missing, and pods as if they were behind.
+        tokio::join!(
+            policy_changes.next(),
+            map_changes.next(),
+            pod_changes.next()
+        );
+
+        let (reported, reports) = mpsc::channel(BACKLOG);
+        let (to_sync, due) = mpsc::channel(BACKLOG);
+        let context = Arc::new(self.context(policies.clone(), maps, pods.clone(), reported));
+        let (shared, sender) = (Arc::clone(&context), to_sync.clone());
+        let map_changes = map_changes.then(move |maps| {
+            let pods = maps.iter().flat_map(|map| shared.pods_that_mount(map));
+            forward(sender.clone(), pods.collect(), maps)
+        });
+        let shared = Arc::clone(&context);
+        let pod_changes = pod_changes.then(move |pods| {
+            // Noted before anything is awaited, because a reconcile must see a pod either in the cache or as ended.
+            let (mut sidecars, now) = (shared.sidecars.lock(), shared.clock.now());
+            for pod in &pods {
+                sidecars.note(pod, is_deleted(&shared.pods, pod), now);
+            }
+            forward(to_sync.clone(), pods.clone(), pods)
+        });
+
+        let reconciles =
+            runtime::Controller::for_shared_stream(policy_changes.flat_map(stream::iter), policies)
+                .owns_shared_stream(batched(map_changes))
+                .watches_shared_stream(batched(stream::select(pod_changes, reports)), |pod| {
+                    policies_of(&pod)
+                })
+                .reconcile_all_on(stream::once(ready(())))
+                .with_config(Config::default().concurrency(MAX_POLICIES))
+                .run(
+                    reconcile,
+                    |policy, error, context| retry(&policy, error, &context),
+                    Arc::clone(&context),
+                );
+        let syncs = runtime::Controller::for_shared_stream(batched(due), pods)
+            .reconcile_all_on(stream::once(ready(())))
+            .with_config(Config::default().concurrency(MAX_PODS))
+            .run(
+                sync_pod,
+                |_, error, _| match *error {},
+                Arc::clone(&context),
+            );
+        // `retry` has logged the errors. The others are about objects that do not exist, such as a policy that a pod names.
+        tokio::select! {
+            () = reconciles.for_each(|_| ready(())) => {}
+            () = syncs.for_each(|_| ready(())) => {}
+            () = sweep(&context) => {}
         }
     }
 
-    /// Watches and reconciles until it is dropped.
-    pub async fn lead(&self) {
-        let Parts {
-            client,
-            namespace,
+    fn context(
+        &self,
+        policies: Store<ObservedPolicy>,
+        config_maps: Store<ConfigMap>,
+        pods: Store<Pod>,
+        reported: mpsc::Sender<Vec<Arc<Pod>>>,
+    ) -> Context {
+        let sidecars = Sidecars::new(pods.state().iter().map(Arc::as_ref), self.clock.now());
+        Context {
             policies,
-            leadership,
-            instance,
-            clock,
-            metrics,
-        } = &self.parts;
-        let namespace = namespace.as_deref();
-        let (config_maps, maps_writer) = reflector::store();
-        let (pods, pods_writer) = reflector::store();
-        let (to_policies, policy_queue) = mpsc::channel(BACKLOG);
-        let (to_pods, pod_queue) = mpsc::channel(BACKLOG);
-        let context = Arc::new(Context {
-            policies: policies.store().clone(),
             config_maps,
             pods,
-            bindings: Bindings::default(),
-            has_config_maps: AtomicBool::new(false),
-            reports: Reports::default(),
-            unasked: Mutex::new(BTreeSet::new()),
-            lanes: Lanes::default(),
+            sidecars: Mutex::new(sidecars),
+            backoffs: Mutex::default(),
             fetch: Fetch::new(),
-            writer: Writer::new(client.clone(), leadership.clone(), instance),
-            records: Written::default(),
-            clock: clock.clone(),
-            metrics: metrics.clone(),
-            failures: Failures::default(),
-            to_policies,
-            to_pods,
-        });
-        let maps = watch(
-            api(client.clone(), namespace),
-            render::selector(),
-            |map| map.metadata.managed_fields = None,
-            maps_writer,
-        );
-        let bound = watch(
-            api(client.clone(), namespace),
-            pod::selector(),
-            pod::trim,
-            pods_writer,
-        );
-        let changes = policies.changes();
-        tokio::select! {
-            () = context.watch_policies(changes) => {}
-            () = context.watch_config_maps(maps, &self.config_maps_concern) => {}
-            () = context.watch_pods(bound, &self.pods_concern) => {}
-            () = context.count_pods() => {}
-            () = context.delete_unused_records(policies) => {}
-            () = context.run_policy_queue(policy_queue) => {}
-            () = context.run_pod_queue(pod_queue) => {}
+            writer: Writer::new(self.client.clone(), &self.instance),
+            clock: self.clock.clone(),
+            metrics: self.metrics.clone(),
+            reported,
         }
     }
 }
 
-impl Context {
-    /// Deletes the records of deleted policies once no lease of them can exist.
-    async fn delete_unused_records(&self, policies: &Policies) {
-        policies.wait_until_listed().await;
-        loop {
-            tokio::time::sleep(COUNT_INTERVAL).await;
-            for map in self.config_maps.state() {
-                let namespace = map.metadata.namespace.as_deref().unwrap_or_default();
-                let Some(policy) = record::policy_of(&map) else {
-                    continue;
-                };
-                let named = ObjectRef::new(policy).within(namespace);
-                let now = self.clock.now();
-                let holders = self.cache().holders(namespace, policy, now);
-                let (Some(record), Some(holders)) = (Record::read(&map), holders) else {
-                    continue;
-                };
-                if self.policies.get(&named).is_some() || holders.wait(record.max_ttl).is_some() {
-                    continue;
-                }
-                let name = record::name(policy);
-                match self.writer.remove(namespace, &name).await {
-                    Ok(()) => self.records.note(namespace, policy, None),
-                    Err(error) => {
-                        tracing::warn!(namespace, policy, %error, "the record of a deleted policy was not removed");
-                    }
-                }
-            }
-        }
-    }
+/// Sends pods to be synced, and passes on the changes that caused it.
+async fn forward<T>(
+    mut to_sync: mpsc::Sender<Vec<Arc<Pod>>>,
+    pods: Vec<Arc<Pod>>,
+    changes: T,
+) -> T {
+    // It fails only after both controllers were dropped.
+    let _ = to_sync.send(pods).await;
+    changes
+}
 
-    /// Keeps the gauge of pods without a sidecar up to date, and sets it to 0 when the leadership ends.
-    async fn count_pods(&self) {
-        struct Zeroed<'a>(&'a Metrics);
-        impl Drop for Zeroed<'_> {
-            fn drop(&mut self) {
-                self.0.pods_without_sidecar.set(0);
-            }
-        }
-        let gauge = Zeroed(&self.metrics);
-        loop {
-            let pods = self.pods.state();
-            let without = pods.iter().filter(|pod| {
-                pod::state(pod) == PodState::NoSidecar && !pod::policies(pod).is_empty()
-            });
-            let without = i64::try_from(without.count()).unwrap_or(i64::MAX);
-            gauge.0.pods_without_sidecar.set(without);
-            tokio::time::sleep(COUNT_INTERVAL).await;
-        }
-    }
+/// Passes changes on in batches. The `debounce` of kube's controller is not used, because it begins anew with each change:
+/// a policy whose pods change all the time would never be reconciled.
+fn batched<T>(changes: impl Stream<Item = Vec<T>>) -> impl Stream<Item = T> {
+    let batches = stream::unfold(Box::pin(changes.fuse()), |mut changes| async {
+        let mut batch = changes.next().await?;
+        let period = tokio::time::sleep(BATCH_PERIOD);
+        batch.extend(changes.by_ref().take_until(period).concat().await);
+        Some((stream::iter(batch), changes))
+    });
+    batches.flatten()
+}
+
+fn policies_of(pod: &Pod) -> Vec<ObjectRef<ObservedPolicy>> {
+    let named = |policy| ObjectRef::new(policy).within(pod::name(pod).0);
+    pod::policies(pod).into_iter().map(named).collect()
 }
 
 #[cfg(test)]

@@ -3,31 +3,16 @@
 use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::{ConfigMap, Pod};
-use kube::runtime::reflector::{ObjectRef, Store};
-
-use pawl_lock::Instant;
+use kube::{ResourceExt as _, runtime::reflector::ObjectRef};
 
 use super::{
     ObservedPolicy,
-    bindings::Bindings,
+    controller::Context,
     handover::Holders,
     pod::{self, PodState},
-    record::{self, Record},
     render,
     report::PolicyReport,
-    reports::Reports,
 };
-
-/// The objects that belong to a policy.
-#[derive(Clone, Debug)]
-pub struct Gathered {
-    /// The policy's ConfigMap.
-    pub config_map: Option<Arc<ConfigMap>>,
-    /// The record of the last policy of this name that sidecars were given.
-    pub record: Option<Record>,
-    /// The pods that name the policy and have not ended, sorted by name.
-    pub pods: Vec<BoundPod>,
-}
 
 /// A pod that names the policy.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -40,74 +25,66 @@ pub struct BoundPod {
     pub report: Option<PolicyReport>,
 }
 
-/// The watch caches.
-pub(super) struct Cache<'a> {
-    pub(super) config_maps: &'a Store<ConfigMap>,
-    pub(super) pods: &'a Store<Pod>,
-    pub(super) bindings: &'a Bindings,
-    pub(super) reports: &'a Reports,
-}
-
-impl Cache<'_> {
-    /// Collects the objects that belong to a policy.
-    pub(super) fn dereference(&self, policy: &ObservedPolicy) -> Gathered {
-        let (namespace, name) = (policy.namespace(), policy.name());
-        let find = |name: String| {
-            let named = ObjectRef::new(&name).within(namespace);
-            self.config_maps.get(&named)
-        };
-        let bound = self
-            .pods_of(namespace, name)
-            .filter_map(|pod| gather(&pod, policy, self.reports));
-        Gathered {
-            config_map: find(render::name(name)),
-            record: find(record::name(name)).and_then(|map| Record::read(&map)),
-            pods: bound.collect(),
-        }
+impl Context {
+    /// A ConfigMap that the operator has created.
+    pub(super) fn config_map(&self, namespace: &str, name: &str) -> Option<Arc<ConfigMap>> {
+        self.config_maps
+            .get(&ObjectRef::new(name).within(namespace))
     }
 
     /// The pods that name a policy, sorted by name.
-    pub(super) fn pods_of(&self, namespace: &str, policy: &str) -> impl Iterator<Item = Arc<Pod>> {
-        let names = self.bindings.pods_of(namespace, policy).into_iter();
-        names.filter_map(move |name| self.pods.get(&ObjectRef::new(&name).within(namespace)))
+    pub(super) fn pods_of(&self, namespace: &str, policy: &str) -> Vec<Arc<Pod>> {
+        let is_bound =
+            |pod: &Pod| pod::name(pod).0 == namespace && pod::policies(pod).contains(policy);
+        let mut pods = self.pods.state_filter(is_bound);
+        pods.sort_by(|one, other| one.metadata.name.cmp(&other.metadata.name));
+        pods
     }
 
-    /// The pods that may hold leases of a policy; none before the pods were listed.
-    pub(super) fn holders(&self, namespace: &str, policy: &str, now: Instant) -> Option<Holders> {
-        let mut holders = Holders {
-            quiet: self.bindings.quiet(namespace, policy, now)?,
-            ..Holders::default()
-        };
-        for pod in self.pods_of(namespace, policy) {
-            if !pod::may_lock(&pod) {
-                continue;
-            }
-            let name = pod::name(&pod);
-            let uid = pod.metadata.uid.as_deref().unwrap_or_default();
-            match self.reports.get(&name, uid) {
-                None => holders.unresponsive.push(name.1),
-                Some(report) if report.policies.contains_key(policy) => holders.using.push(name.1),
-                // It may have read the policy after it was asked.
-                Some(_) if self.reports.is_out_of_sync(&name) => holders.unresponsive.push(name.1),
-                Some(_) => {}
+    /// The pods that mount a ConfigMap.
+    pub(super) fn pods_that_mount(&self, map: &ConfigMap) -> Vec<Arc<Pod>> {
+        let namespace = map.metadata.namespace.as_deref().unwrap_or_default();
+        render::policy_of(map).map_or_else(Vec::new, |policy| self.pods_of(namespace, policy))
+    }
+
+    /// The pods that count in the status of a policy, and whether this leader still has to ask one that its predecessor
+    /// has asked.
+    pub(super) fn bound_pods(&self, policy: &ObservedPolicy) -> (Vec<BoundPod>, bool) {
+        let sidecars = self.sidecars.lock();
+        let (mut pods, mut lacks_reports) = (Vec::new(), false);
+        for pod in self.pods_of(policy.namespace(), policy.name()) {
+            let state = pod::state(&pod);
+            if let Some(sidecar) = sidecars.get(&pod).filter(|_| state != PodState::Ended) {
+                lacks_reports |= sidecar.is_inherited;
+                let (name, report) = (pod.name_any(), sidecar.report_on(policy.name()).cloned());
+                pods.push(BoundPod {
+                    name,
+                    state,
+                    report,
+                });
             }
         }
-        Some(holders)
+        (pods, lacks_reports)
     }
-}
 
-fn gather(pod: &Pod, policy: &ObservedPolicy, reports: &Reports) -> Option<BoundPod> {
-    let state = pod::state(pod);
-    if state == PodState::Ended {
-        return None;
+    /// The pods that may hold leases of a policy.
+    pub(super) fn holders(&self, namespace: &str, policy: &str) -> Holders {
+        let pods = self.pods_of(namespace, policy);
+        let sidecars = self.sidecars.lock();
+        let mut holders = Holders {
+            quiet: sidecars.quiet(namespace, policy, self.clock.now()),
+            ..Holders::default()
+        };
+        for pod in pods.iter().filter(|pod| pod::may_lock(pod)) {
+            match sidecars.get(pod) {
+                Some(sidecar) if sidecar.report_on(policy).is_some() => {
+                    holders.using.push(pod.name_any());
+                }
+                Some(sidecar) if sidecar.is_in_sync() => {}
+                // A sidecar that is behind may have read the policy after it was asked.
+                _ => holders.unresponsive.push(pod.name_any()),
+            }
+        }
+        holders
     }
-    let name = pod.metadata.name.clone()?;
-    let uid = pod.metadata.uid.as_deref().unwrap_or_default();
-    let report = reports.get(&(policy.namespace().to_owned(), name.clone()), uid);
-    let report = report.and_then(|report| report.policies.get(policy.name()).cloned());
-    Some(BoundPod {
-        name,
-        state,
-        report,
-    })
 }

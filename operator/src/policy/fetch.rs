@@ -3,20 +3,17 @@
 use std::{net::SocketAddr, time::Duration};
 
 use bytes::Bytes;
-use http::{Request, Uri, header};
+use http::{Request, header};
 use http_body_util::{BodyExt as _, Empty, Limited};
 use hyper_util::{
     client::legacy::{Client, connect::HttpConnector},
     rt::TokioExecutor,
 };
 
-use super::lanes::Lane;
+use super::report::{self, Report, ReportError};
 
 /// Timeout of a request.
 const TIMEOUT: Duration = Duration::from_secs(2);
-/// Timeout of the first request to a sidecar. It is shorter, because a new leader asks all sidecars at once, and many
-/// may not answer.
-const FIRST_TIMEOUT: Duration = Duration::from_millis(500);
 /// Longest answer, in bytes. A sidecar serves at most 16 policies.
 const MAX_ANSWER_BYTES: usize = 256 * 1024;
 
@@ -33,48 +30,35 @@ pub(super) enum FetchError {
     Status(http::StatusCode),
     #[error("the answer is incomplete or too long: {0}")]
     Body(#[source] Box<dyn std::error::Error + Send + Sync>),
-    #[error("does not answer within {} ms", .0.as_millis())]
-    Timeout(Duration),
+    #[error("does not answer within {} s", TIMEOUT.as_secs())]
+    Timeout,
+    #[error(transparent)]
+    Report(#[from] ReportError),
 }
 
 impl Fetch {
     pub(super) fn new() -> Self {
-        let mut connector = HttpConnector::new();
-        connector.set_connect_timeout(Some(TIMEOUT));
-        let client = Client::builder(TokioExecutor::new())
-            .pool_max_idle_per_host(0)
-            .build(connector);
-        Self(client)
+        let mut builder = Client::builder(TokioExecutor::new());
+        Self(builder.pool_max_idle_per_host(0).build_http())
     }
 
-    /// Reads the status of the sidecar at `address`. Cancel safe.
-    pub(super) async fn status(
+    /// Reads the report of the pod `name`, whose sidecar listens at `address`. Cancel safe.
+    pub(super) async fn report(
         &self,
         address: SocketAddr,
-        lane: Lane,
-    ) -> Result<Bytes, FetchError> {
-        let timeout = if lane == Lane::New {
-            FIRST_TIMEOUT
-        } else {
-            TIMEOUT
-        };
-        match tokio::time::timeout(timeout, self.ask(address)).await {
-            Ok(answer) => answer,
-            Err(_) => Err(FetchError::Timeout(timeout)),
-        }
+        namespace: &str,
+        name: &str,
+    ) -> Result<Report, FetchError> {
+        let answer = tokio::time::timeout(TIMEOUT, self.status(address)).await;
+        let answer = answer.map_err(|_| FetchError::Timeout)??;
+        Ok(report::parse(&answer, namespace, name)?)
     }
 
-    async fn ask(&self, address: SocketAddr) -> Result<Bytes, FetchError> {
-        let uri = Uri::builder()
-            .scheme("http")
-            .authority(address.to_string())
-            .path_and_query("/status")
-            .build()
-            .expect("an address is an authority");
-        let request = Request::get(uri)
+    async fn status(&self, address: SocketAddr) -> Result<Bytes, FetchError> {
+        let request = Request::get(format!("http://{address}/status"))
             .header(header::CONNECTION, "close")
             .body(Empty::new())
-            .expect("the request is fixed");
+            .expect("an address is an authority");
         let answer = self.0.request(request).await;
         let answer = answer.map_err(FetchError::Unreachable)?;
         if answer.status() != http::StatusCode::OK {

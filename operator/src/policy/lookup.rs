@@ -4,13 +4,16 @@ use std::{collections::HashMap, sync::Arc, time::Duration};
 
 use futures::future::BoxFuture;
 use k8s_openapi::api::core::v1::Namespace;
-use kube::{Api, runtime::reflector::ObjectRef};
+use kube::{
+    Api, Client,
+    runtime::reflector::{ObjectRef, Store},
+};
 use parking_lot::Mutex;
 use pawl_crds::LockPolicy;
 use pawl_kit::clock::Clock;
 use pawl_lock::Instant;
 
-use super::{ObservedPolicy, Policies, observed::parse_policy};
+use super::{ObservedPolicy, observed::parse_policy};
 use crate::inject::{self, Annotations};
 
 /// Timeout of a read from the API server. The whole review has five seconds.
@@ -20,9 +23,9 @@ const TIMEOUT: Duration = Duration::from_millis(1500);
 const MAX_AGE: Duration = Duration::from_mins(1);
 
 /// Finds policies in the watch caches, or at the API server.
-#[derive(Debug)]
 pub struct Lookup {
-    watched: Vec<Policies>,
+    client: Client,
+    watched: Vec<Store<ObservedPolicy>>,
     clock: Clock,
     /// Annotations by namespace, and when they were read.
     namespaces: Mutex<HashMap<String, (Instant, Annotations)>>,
@@ -30,8 +33,9 @@ pub struct Lookup {
 
 impl Lookup {
     /// Searches these caches, one for each watched namespace.
-    pub fn new(watched: Vec<Policies>, clock: Clock) -> Self {
+    pub fn new(client: Client, watched: Vec<Store<ObservedPolicy>>, clock: Clock) -> Self {
         Self {
+            client,
             watched,
             clock,
             namespaces: Mutex::default(),
@@ -42,8 +46,7 @@ impl Lookup {
 impl inject::Policies for Lookup {
     fn get(&self, namespace: &str, name: &str) -> Option<Arc<LockPolicy>> {
         let wanted = ObjectRef::<ObservedPolicy>::new(name).within(namespace);
-        let mut stores = self.watched.iter().map(Policies::store);
-        let policy = stores.find_map(|store| store.get(&wanted))?;
+        let policy = self.watched.iter().find_map(|store| store.get(&wanted))?;
         parse_policy(&policy).ok()
     }
 
@@ -56,8 +59,7 @@ impl inject::Policies for Lookup {
             if let Some(policy) = self.get(namespace, name) {
                 return Some(policy);
             }
-            let api: Api<ObservedPolicy> =
-                Api::namespaced(self.watched.first()?.client(), namespace);
+            let api: Api<ObservedPolicy> = Api::namespaced(self.client.clone(), namespace);
             let policy = read(api.get_opt(name)).await.inspect_err(|error| {
                 tracing::warn!(
                     namespace,
@@ -78,7 +80,7 @@ impl inject::Policies for Lookup {
             if let Some((_, annotations)) = kept.filter(|(read, _)| is_fresh(read)) {
                 return Some(annotations);
             }
-            let api: Api<Namespace> = Api::all(self.watched.first()?.client());
+            let api: Api<Namespace> = Api::all(self.client.clone());
             let found = read(api.get_metadata(namespace))
                 .await
                 .inspect_err(|error| {
@@ -117,8 +119,7 @@ mod tests {
         let (api, client, serving) = FakeApi::new(clock.clone());
         let annotated = json!({"metadata": {"annotations": {"a": "b"}}});
         api.put("/api/v1/namespaces/shop", annotated);
-        let (policies, _writer) = Policies::new(client, None);
-        let lookup = Lookup::new(vec![policies], clock);
+        let lookup = Lookup::new(client, Vec::new(), clock);
         let reviews = async {
             for (seconds, reads) in [(0, 1), (59, 0), (1, 1)] {
                 hand.advance(Duration::from_secs(seconds));

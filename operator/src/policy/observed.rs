@@ -1,25 +1,12 @@
-//! LockPolicies as the API server stores them, and the watch that every replica keeps.
+//! LockPolicies as the API server stores them.
 
-use std::{sync::Arc, time::Duration};
+use std::sync::Arc;
 
-use futures::{Stream, StreamExt as _};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
-use kube::{
-    Api, Client, Resource,
-    runtime::{
-        WatchStreamExt as _,
-        reflector::{ObjectRef, Store, store::Writer},
-        watcher::{self, Event, watcher},
-    },
-};
+use kube::Resource;
 use pawl_crds::{LockPolicy, LockPolicyStatus, names};
-use pawl_kit::admin::Concern;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
-use tokio::sync::{broadcast, watch};
-
-/// How many changes a slow receiver may lag behind. If it lags further, it has to read the whole store.
-const BACKLOG: usize = 1024;
 
 /// A policy as stored by the API server. It is not validated, because the CRD that is installed may be older or newer
 /// than this program.
@@ -71,123 +58,6 @@ impl ObservedPolicy {
             "spec": self.spec,
         })
     }
-}
-
-/// The policies of one namespace, or of all, kept up to date by [`Policies::watch`]. Cheap to clone.
-#[derive(Clone, Debug)]
-pub struct Policies {
-    api: Api<ObservedPolicy>,
-    store: Store<ObservedPolicy>,
-    changes: broadcast::Sender<Change>,
-    listed: watch::Sender<bool>,
-}
-
-/// A watch without an error for this time has recovered, because its backoff pauses for at most 30 s.
-const RECOVERED_AFTER: Duration = Duration::from_mins(1);
-
-/// A change of the policies.
-#[derive(Clone, Debug)]
-pub enum Change {
-    /// One policy was created, changed or deleted.
-    One(ObjectRef<ObservedPolicy>),
-    /// The policies were listed again, so any of them may have changed.
-    All,
-}
-
-impl Policies {
-    /// The policies of `namespace`, or of all; and the writer that [`Policies::watch`] takes.
-    pub fn new(client: Client, namespace: Option<&str>) -> (Self, Writer<ObservedPolicy>) {
-        let writer = Writer::default();
-        let policies = Self {
-            api: api(client, namespace),
-            store: writer.as_reader(),
-            changes: broadcast::Sender::new(BACKLOG),
-            listed: watch::Sender::new(false),
-        };
-        (policies, writer)
-    }
-
-    /// The client that policies are read with.
-    pub(super) fn client(&self) -> Client {
-        self.api.clone().into_client()
-    }
-
-    /// The cache of policies.
-    pub fn store(&self) -> &Store<ObservedPolicy> {
-        &self.store
-    }
-
-    /// Waits until the policies have been listed for the first time. Cancel safe. The store's own `wait_until_ready`
-    /// cannot be used, because it wakes only the task that called it last, and the controller's queue calls it too.
-    pub async fn wait_until_listed(&self) {
-        let mut listed = self.listed.subscribe();
-        // It fails only when all senders are dropped, and `self` has one.
-        let _ = listed.wait_for(|listed| *listed).await;
-    }
-
-    /// The changes from now on. A receiver that lags has to read the whole store.
-    pub fn changes(&self) -> broadcast::Receiver<Change> {
-        self.changes.subscribe()
-    }
-
-    /// Watches for ever. Errors are logged, reported as a concern and retried with backoff. When the API server no
-    /// longer has the watch's version (410), the policies are listed again.
-    pub async fn watch(self, writer: Writer<ObservedPolicy>, concern: Concern) {
-        let events = watcher(self.api, watcher::Config::default())
-            .default_backoff()
-            .modify(|policy| policy.metadata.managed_fields = None)
-            .reflect(writer);
-        let mut events = std::pin::pin!(events);
-        while let Some(event) = next_event(&mut events, &concern).await {
-            let change = match event {
-                Ok(Event::Apply(policy) | Event::Delete(policy)) => {
-                    Change::One(ObjectRef::from_obj(&policy))
-                }
-                Ok(Event::InitDone) => {
-                    self.listed.send_replace(true);
-                    Change::All
-                }
-                Ok(Event::Init | Event::InitApply(_)) => continue,
-                Err(error) => {
-                    log_watch_error(&concern, "LockPolicies", &error);
-                    continue;
-                }
-            };
-            concern.clear();
-            // There are no receivers while this replica does not lead.
-            let _ = self.changes.send(change);
-        }
-    }
-}
-
-/// An API handle for one namespace, or for all.
-pub(super) fn api<K>(client: Client, namespace: Option<&str>) -> Api<K>
-where
-    K: Resource<DynamicType = (), Scope = k8s_openapi::NamespaceResourceScope>,
-{
-    match namespace {
-        Some(namespace) => Api::namespaced(client, namespace),
-        None => Api::all(client),
-    }
-}
-
-/// The next event of a watch. A watch that resumed may have no event to deliver, so its concern is cleared after
-/// [`RECOVERED_AFTER`] without an error.
-pub(super) async fn next_event<S: Stream + Unpin>(
-    events: &mut S,
-    concern: &Concern,
-) -> Option<S::Item> {
-    if let Ok(event) = tokio::time::timeout(RECOVERED_AFTER, events.next()).await {
-        return event;
-    }
-    concern.clear();
-    events.next().await
-}
-
-/// Logs an error of a watch and reports it as a concern.
-pub(super) fn log_watch_error(concern: &Concern, what: &str, error: &watcher::Error) {
-    concern.raise(error.to_string());
-    tracing::warn!(%error, "the watch of {what} failed, will retry");
 }
 
 /// Parses and validates a raw policy.

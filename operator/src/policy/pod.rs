@@ -19,8 +19,6 @@ use crate::inject::is_mesh_container;
 const USUAL_GRACE_PERIOD: Duration = Duration::from_secs(30);
 /// How long a kubelet may take to notice a deletion, and to kill containers after their grace period.
 const KUBELET_DELAY: Duration = Duration::from_secs(10);
-/// How long the containers of a deleted pod may run if nothing else is known of it.
-pub const USUAL_LINGER: Duration = USUAL_GRACE_PERIOD.saturating_add(KUBELET_DELAY);
 
 /// The state of a pod, as far as its sidecar is concerned.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -134,12 +132,14 @@ pub fn linger(pod: &Pod) -> Duration {
 }
 
 /// Namespace and name of the pod.
-pub fn name(pod: &Pod) -> (String, String) {
-    let metadata = &pod.metadata;
-    (
-        metadata.namespace.clone().unwrap_or_default(),
-        metadata.name.clone().unwrap_or_default(),
-    )
+pub fn name(pod: &Pod) -> (&str, &str) {
+    let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
+    (namespace, pod.metadata.name.as_deref().unwrap_or_default())
+}
+
+/// The uid, which differs when a pod is recreated with the same name.
+pub fn uid(pod: &Pod) -> &str {
+    pod.metadata.uid.as_deref().unwrap_or_default()
 }
 
 /// Removes the fields that the operator does not read, to save memory in large clusters.
@@ -150,7 +150,6 @@ pub fn trim(pod: &mut Pod) {
         annotations::POLICY_SUM,
         annotations::RESTARTED,
     ];
-    pod.metadata.managed_fields = None;
     pod.metadata.labels = None;
     pod.metadata.owner_references = None;
     if let Some(kept) = &mut pod.metadata.annotations {

@@ -6,15 +6,8 @@
 //! without an owner, and deletes it when no lease of the policy can exist. A finalizer on the policy would do the
 //! same, but then a namespace could not be deleted while the operator is gone.
 
-use std::collections::{BTreeMap, HashMap};
-
 use k8s_openapi::api::core::v1::ConfigMap;
-use kube::api::ObjectMeta;
-use parking_lot::{Mutex, MutexGuard};
-use pawl_crds::{
-    ApiDuration, LockPolicy, Place, Purpose,
-    names::{FIELD_MANAGER, labels},
-};
+use pawl_crds::{ApiDuration, LockPolicy, Place, Purpose, names::labels};
 
 use super::{ObservedPolicy, render};
 
@@ -41,33 +34,6 @@ pub fn name(policy: &str) -> String {
 pub fn policy_of(map: &ConfigMap) -> Option<&str> {
     let policy = map.metadata.labels.as_ref()?.get(labels::POLICY)?;
     (map.metadata.name.as_deref() == Some(name(policy).as_str())).then_some(policy)
-}
-
-/// The records that this process has written, by namespace and policy. They are needed because the watch may deliver
-/// a record too late, when its policy was already deleted and recreated. A new leader lists the records before it
-/// reconciles.
-#[derive(Debug, Default)]
-pub struct Written(Mutex<HashMap<(String, String), Record>>);
-
-impl Written {
-    /// The last record of a policy.
-    pub fn last(&self, namespace: &str, policy: &str) -> Option<Record> {
-        let key = (namespace.to_owned(), policy.to_owned());
-        self.records().get(&key).cloned()
-    }
-
-    /// Notes that a record was written; `None` means that it was deleted.
-    pub fn note(&self, namespace: &str, policy: &str, record: Option<Record>) {
-        let key = (namespace.to_owned(), policy.to_owned());
-        match record {
-            Some(record) => self.records().insert(key, record),
-            None => self.records().remove(&key),
-        };
-    }
-
-    fn records(&self) -> MutexGuard<'_, HashMap<(String, String), Record>> {
-        self.0.lock()
-    }
 }
 
 impl Record {
@@ -113,25 +79,12 @@ impl Record {
     /// The ConfigMap that stores the record.
     pub fn config_map(&self, namespace: &str, policy: &str) -> ConfigMap {
         let place = serde_json::to_string(&self.place).expect("plain data is always JSON");
-        let owned = |pairs: [(&str, &str); 2]| -> BTreeMap<String, String> {
-            let owned = |(name, value): (&str, &str)| (name.to_owned(), value.to_owned());
-            pairs.into_iter().map(owned).collect()
-        };
-        let mut data = owned([("uid", &self.uid), ("place", &place)]);
-        data.insert("maxTtl".to_owned(), self.max_ttl.to_string());
-        ConfigMap {
-            metadata: ObjectMeta {
-                name: Some(name(policy)),
-                namespace: Some(namespace.to_owned()),
-                labels: Some(owned([
-                    (labels::MANAGED_BY, FIELD_MANAGER),
-                    (labels::POLICY, policy),
-                ])),
-                ..ObjectMeta::default()
-            },
-            data: Some(data),
-            ..ConfigMap::default()
-        }
+        let data = [
+            ("uid".to_owned(), self.uid.clone()),
+            ("place".to_owned(), place),
+            ("maxTtl".to_owned(), self.max_ttl.to_string()),
+        ];
+        render::labelled(name(policy), namespace, policy, data.into())
     }
 }
 

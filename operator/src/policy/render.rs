@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use k8s_openapi::api::core::v1::ConfigMap;
-use kube::{Resource, api::ObjectMeta};
+use kube::{Resource as _, ResourceExt as _, api::ObjectMeta};
 use pawl_crds::names::{FIELD_MANAGER, labels};
 use sha2::{Digest as _, Sha256};
 
@@ -19,49 +19,64 @@ pub fn selector() -> String {
     format!("{}={FIELD_MANAGER}", labels::MANAGED_BY)
 }
 
+/// Whether the operator has created a ConfigMap.
+pub fn is_ours(map: &ConfigMap) -> bool {
+    map.labels().get(labels::MANAGED_BY).map(String::as_str) == Some(FIELD_MANAGER)
+}
+
 /// The policy that a ConfigMap was rendered from; none if the operator did not create it.
 pub fn policy_of(map: &ConfigMap) -> Option<&str> {
-    let labels = map.metadata.labels.as_ref()?;
-    let policy = labels.get(labels::POLICY)?;
-    let ours = labels.get(labels::MANAGED_BY).map(String::as_str) == Some(FIELD_MANAGER);
-    (ours && map.metadata.name.as_deref() == Some(name(policy).as_str())).then_some(policy)
+    let policy = map.labels().get(labels::POLICY)?;
+    (is_ours(map) && map.name_any() == name(policy)).then_some(policy)
 }
 
 /// The ConfigMap of a policy.
 pub fn config_map(policy: &ObservedPolicy) -> ConfigMap {
     let document =
         serde_yaml::to_string(&policy.document()).expect("JSON with text keys is always YAML");
+    let data = [(format!("{}.yaml", policy.name()), document)];
+    let mut map = labelled(
+        name(policy.name()),
+        policy.namespace(),
+        policy.name(),
+        data.into(),
+    );
+    // The owner reference lets the garbage collector delete the ConfigMap with the policy. A finalizer could block the
+    // deletion of a namespace.
+    map.metadata.owner_references = policy.owner_ref(&()).map(|owner| vec![owner]);
+    map
+}
+
+/// A ConfigMap with the labels of the operator and of a policy.
+pub fn labelled(
+    name: String,
+    namespace: &str,
+    policy: &str,
+    data: BTreeMap<String, String>,
+) -> ConfigMap {
     let labels = [
         (labels::MANAGED_BY, FIELD_MANAGER),
-        (labels::POLICY, policy.name()),
+        (labels::POLICY, policy),
     ];
+    let labels = labels.map(|(name, value)| (name.to_owned(), value.to_owned()));
     ConfigMap {
         metadata: ObjectMeta {
-            name: Some(name(policy.name())),
-            namespace: Some(policy.namespace().to_owned()),
-            labels: Some(owned(labels)),
-            // The owner reference lets the garbage collector delete the ConfigMap with the policy. A finalizer could
-            // block the deletion of a namespace.
-            owner_references: policy.owner_ref(&()).map(|owner| vec![owner]),
+            name: Some(name),
+            namespace: Some(namespace.to_owned()),
+            labels: Some(labels.into()),
             ..ObjectMeta::default()
         },
-        data: Some(BTreeMap::from([(
-            format!("{}.yaml", policy.name()),
-            document,
-        )])),
+        data: Some(data),
         ..ConfigMap::default()
     }
 }
 
 /// Whether a ConfigMap has everything that is `wanted`. Labels that others added are ignored.
 pub fn is_current(existing: &ConfigMap, wanted: &ConfigMap) -> bool {
-    let labels = |map: &ConfigMap| map.metadata.labels.clone().unwrap_or_default();
-    let existing_labels = labels(existing);
+    let is_there = |(name, value)| existing.labels().get(name) == Some(value);
     existing.data == wanted.data
-        && existing.metadata.owner_references == wanted.metadata.owner_references
-        && labels(wanted)
-            .iter()
-            .all(|(name, value)| existing_labels.get(name) == Some(value))
+        && existing.owner_references() == wanted.owner_references()
+        && wanted.labels().iter().all(is_there)
 }
 
 /// The uid of the policy that owns a ConfigMap.
@@ -96,11 +111,6 @@ pub fn sum<'a>(rendered: impl IntoIterator<Item = (&'a str, Option<&'a ConfigMap
     let mut first = [0; 8];
     first.copy_from_slice(&sum.finalize()[..8]);
     format!("{:016x}", u64::from_be_bytes(first))
-}
-
-fn owned<const N: usize>(pairs: [(&str, &str); N]) -> BTreeMap<String, String> {
-    let owned = |(name, value): (&str, &str)| (name.to_owned(), value.to_owned());
-    pairs.into_iter().map(owned).collect()
 }
 
 #[cfg(test)]

@@ -31,7 +31,7 @@ pub struct PolicyReport {
     /// The generation that the sidecar serves.
     pub served: Option<i64>,
     /// How the sidecar serves it.
-    pub state: State,
+    pub state: ServingState,
     /// Whether the sidecar accepted the newest generation.
     pub accepted: Verdict,
     /// Whether the sidecar can lock with the backend.
@@ -40,7 +40,7 @@ pub struct PolicyReport {
 
 /// How a sidecar serves a policy.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Deserialize)]
-pub enum State {
+pub enum ServingState {
     /// It serves the policy.
     Serving,
     /// It does not serve the policy, because no version of it was ever valid.
@@ -54,7 +54,7 @@ pub enum State {
     Other,
 }
 
-/// A condition as reported by a sidecar.
+/// A condition without its times.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Verdict {
     /// Whether the condition is true; none if that is unknown.
@@ -90,7 +90,7 @@ struct Row {
     namespace: String,
     generation: Option<i64>,
     observed_generation: Option<i64>,
-    state: State,
+    state: ServingState,
     #[serde(default)]
     conditions: Vec<Condition>,
 }
@@ -128,7 +128,7 @@ impl From<Row> for PolicyReport {
     fn from(row: Row) -> Self {
         let verdict = |r#type: &str| {
             let found = row.conditions.iter().find(|found| found.r#type == r#type);
-            found.map_or_else(Verdict::unknown, Verdict::of)
+            found.map_or_else(|| Verdict::new(None, reasons::UNKNOWN, ""), Verdict::of)
         };
         Self {
             accepted: verdict(ACCEPTED),
@@ -141,11 +141,11 @@ impl From<Row> for PolicyReport {
 }
 
 impl Verdict {
-    fn unknown() -> Self {
+    pub(super) fn new(is_true: Option<bool>, reason: &str, message: impl Into<String>) -> Self {
         Self {
-            is_true: None,
-            reason: reasons::UNKNOWN.to_owned(),
-            message: String::new(),
+            is_true,
+            reason: reason.to_owned(),
+            message: message.into(),
         }
     }
 
@@ -155,20 +155,20 @@ impl Verdict {
             "False" => Some(false),
             _ => None,
         };
-        Self {
+        Self::new(
             is_true,
-            reason: word(&condition.reason),
-            message: sentence(&condition.message),
-        }
+            word(&condition.reason),
+            sentence(&condition.message),
+        )
     }
 }
 
 /// The reason, or `Unknown` if the API server would refuse it in a condition.
-fn word(text: &str) -> String {
+fn word(text: &str) -> &str {
     let fits = text.len() <= MAX_REASON_BYTES
         && text.starts_with(|first: char| first.is_ascii_alphabetic())
         && text.bytes().all(|byte| byte.is_ascii_alphanumeric());
-    if fits { text } else { reasons::UNKNOWN }.to_owned()
+    if fits { text } else { reasons::UNKNOWN }
 }
 
 fn sentence(text: &str) -> String {

@@ -7,7 +7,7 @@ use k8s_openapi::{
     jiff::Timestamp,
 };
 use pawl_crds::{
-    LockPolicyStatus, PodCounts,
+    BackendKind, LockPolicyStatus, PodCounts,
     conditions::{ACCEPTED, BACKEND_READY, PROPAGATED, READY, reasons},
 };
 use pawl_kit::clock::Wall;
@@ -17,8 +17,7 @@ use super::{
     dereference::BoundPod,
     handover::Wait,
     pod::PodState,
-    report::{PolicyReport, State, Verdict},
-    validate::Validated,
+    report::{PolicyReport, ServingState, Verdict},
 };
 
 /// How many pods a message names at most.
@@ -29,8 +28,8 @@ const MAX_NAMES: usize = 3;
 pub enum Delivery {
     /// Its ConfigMap is up to date.
     Rendered,
-    /// The policy is invalid, so its ConfigMap was not updated.
-    Withheld,
+    /// The policy is invalid for this reason, so its ConfigMap was not updated.
+    Withheld(String),
     /// An earlier policy of its name may still be in use at another server.
     HeldBack(Wait),
     /// A ConfigMap of that name exists, but the operator did not create it.
@@ -40,56 +39,30 @@ pub enum Delivery {
     },
 }
 
-/// A condition without its times.
-struct Finding {
-    is_true: Option<bool>,
-    reason: String,
-    message: String,
-}
-
-impl Finding {
-    fn new(is_true: Option<bool>, reason: &str, message: impl Into<String>) -> Self {
-        Self {
-            is_true,
-            reason: reason.to_owned(),
-            message: message.into(),
-        }
-    }
-}
-
-/// Builds the status. Conditions that keep their value keep their transition time.
+/// Builds the status. `kind` is the backend of a valid policy. Conditions that keep their value keep their transition time.
 pub fn build(
     policy: &ObservedPolicy,
-    validated: &Validated,
+    kind: Option<BackendKind>,
     delivery: &Delivery,
     pods: &[BoundPod],
     now: Wall,
 ) -> LockPolicyStatus {
     let generation = policy.generation();
     let before = policy.status();
-    let accepted = accepted(validated, delivery, pods, generation);
-    let backend = backend_ready(pods);
-    let propagated = propagated(policy, delivery, pods);
-    let ready = ready(&[
-        (ACCEPTED, &accepted),
-        (BACKEND_READY, &backend),
-        (PROPAGATED, &propagated),
-    ]);
-    let found = [
-        (ACCEPTED, accepted),
-        (BACKEND_READY, backend),
-        (PROPAGATED, propagated),
-        (READY, ready),
+    let mut found = vec![
+        (ACCEPTED, accepted(delivery, pods, generation)),
+        (BACKEND_READY, backend_ready(pods)),
+        (PROPAGATED, propagated(policy, delivery, pods)),
     ];
+    found.push((READY, ready(&found)));
     LockPolicyStatus {
         observed_generation: Some(generation),
-        backend: validated
-            .backend
+        backend: kind
             .map(|kind| kind.as_str().to_owned())
             .or_else(|| before.backend.clone()),
         conditions: found
             .into_iter()
-            .map(|(r#type, finding)| condition(r#type, finding, &before, generation, now))
+            .map(|(r#type, verdict)| condition(r#type, verdict, &before, generation, now))
             .collect(),
         pods: Some(counts(pods, generation)),
     }
@@ -117,20 +90,15 @@ pub fn is_same(a: &LockPolicyStatus, b: &LockPolicyStatus) -> bool {
         && outline(a) == outline(b)
 }
 
-fn accepted(
-    validated: &Validated,
-    delivery: &Delivery,
-    pods: &[BoundPod],
-    generation: i64,
-) -> Finding {
-    if let Some(fault) = &validated.fault {
-        return Finding::new(Some(false), reasons::INVALID, fault);
+fn accepted(delivery: &Delivery, pods: &[BoundPod], generation: i64) -> Verdict {
+    if let Delivery::Withheld(fault) = delivery {
+        return Verdict::new(Some(false), reasons::INVALID, fault);
     }
     if let Delivery::Foreign { config_map } = delivery {
         let message = format!(
             "the ConfigMap {config_map} was not made by the operator, which does not overwrite it: rename or delete it"
         );
-        return Finding::new(Some(false), reasons::CONFLICT, message);
+        return Verdict::new(Some(false), reasons::CONFLICT, message);
     }
     // Sidecars without its Secrets can never accept this version of the policy, so `Accepted` is false, not only
     // `Propagated`.
@@ -138,10 +106,10 @@ fn accepted(
         report.read == Some(generation) && report.accepted.reason == reasons::SECRET_MISSING
     };
     majority(pods, |report| &report.accepted, is_hopeless)
-        .unwrap_or_else(|| Finding::new(Some(true), reasons::VALID, ""))
+        .unwrap_or_else(|| Verdict::new(Some(true), reasons::VALID, ""))
 }
 
-fn backend_ready(pods: &[BoundPod]) -> Finding {
+fn backend_ready(pods: &[BoundPod]) -> Verdict {
     let reports: Vec<_> = reports(pods).collect();
     if reports.is_empty() {
         let message = if pods.is_empty() {
@@ -149,39 +117,39 @@ fn backend_ready(pods: &[BoundPod]) -> Finding {
         } else {
             "no sidecar has reported yet"
         };
-        return Finding::new(None, reasons::UNKNOWN, message);
+        return Verdict::new(None, reasons::UNKNOWN, message);
     }
-    if let Some(finding) = majority(pods, |report| &report.backend, |_| true) {
-        return finding;
+    if let Some(verdict) = majority(pods, |report| &report.backend, |_| true) {
+        return verdict;
     }
     if reports
         .iter()
         .any(|(_, report)| report.backend.is_true.is_none())
     {
-        return Finding::new(
+        return Verdict::new(
             None,
             reasons::UNKNOWN,
             "a sidecar has not tried the backend yet",
         );
     }
-    Finding::new(
+    Verdict::new(
         Some(true),
         reasons::CONNECTED,
         "all sidecars that report can use the backend",
     )
 }
 
-fn propagated(policy: &ObservedPolicy, delivery: &Delivery, pods: &[BoundPod]) -> Finding {
+fn propagated(policy: &ObservedPolicy, delivery: &Delivery, pods: &[BoundPod]) -> Verdict {
     let generation = policy.generation();
     if let Delivery::HeldBack(wait) = delivery {
-        return Finding::new(Some(false), reasons::HELD_BACK, held_back(wait));
+        return Verdict::new(Some(false), reasons::HELD_BACK, held_back(wait));
     }
     let names = |is_it: &dyn Fn(&BoundPod) -> bool| -> Vec<&str> {
         let pods = pods.iter().filter(|pod| is_it(pod));
         pods.map(|pod| pod.name.as_str()).collect()
     };
     if pods.is_empty() {
-        return Finding::new(Some(true), reasons::NO_PODS, "no pod names this policy");
+        return Verdict::new(Some(true), reasons::NO_PODS, "no pod names this policy");
     }
     let missing = names(&|pod| pod.state == PodState::NoSidecar);
     if !missing.is_empty() {
@@ -189,19 +157,19 @@ fn propagated(policy: &ObservedPolicy, delivery: &Delivery, pods: &[BoundPod]) -
             "pods without a sidecar: {}. They were created while the webhook did not see them: delete them, so that new ones get a sidecar",
             shown(&missing)
         );
-        return Finding::new(Some(false), reasons::SIDECAR_MISSING, message);
+        return Verdict::new(Some(false), reasons::SIDECAR_MISSING, message);
     }
     let rejected = majority(
         pods,
         |report| &report.accepted,
         |report| report.read == Some(generation) && report.served != Some(generation),
     );
-    if let Some(Finding { message, .. }) = rejected {
-        return Finding::new(Some(false), reasons::REJECTED, message);
+    if let Some(Verdict { message, .. }) = rejected {
+        return Verdict::new(Some(false), reasons::REJECTED, message);
     }
     let switching = names(&|pod| {
         let report = pod.report.as_ref();
-        report.is_some_and(|report| report.state == State::Switching)
+        report.is_some_and(|report| report.state == ServingState::Switching)
     });
     if !switching.is_empty() {
         let mut message = format!(
@@ -214,11 +182,11 @@ fn propagated(policy: &ObservedPolicy, delivery: &Delivery, pods: &[BoundPod]) -
                 "; until all sidecars have switched, a key can have two holders, one at each server",
             );
         }
-        return Finding::new(Some(false), reasons::DRAINING, message);
+        return Verdict::new(Some(false), reasons::DRAINING, message);
     }
     let behind = names(&|pod| !is_current(pod, generation));
     if behind.is_empty() {
-        return Finding::new(
+        return Verdict::new(
             Some(true),
             reasons::UP_TO_DATE,
             "all bound pods serve this version",
@@ -226,12 +194,12 @@ fn propagated(policy: &ObservedPolicy, delivery: &Delivery, pods: &[BoundPod]) -
     }
     let message = match delivery {
         Delivery::Rendered => format!("not served yet by: {}", shown(&behind)),
-        Delivery::Withheld | Delivery::Foreign { .. } | Delivery::HeldBack(_) => {
+        Delivery::Withheld(_) | Delivery::Foreign { .. } | Delivery::HeldBack(_) => {
             "this version is not delivered, and sidecars keep the last good one: see Accepted"
                 .to_owned()
         }
     };
-    Finding::new(Some(false), reasons::PENDING, message)
+    Verdict::new(Some(false), reasons::PENDING, message)
 }
 
 fn held_back(wait: &Wait) -> String {
@@ -253,15 +221,15 @@ fn held_back(wait: &Wait) -> String {
     message
 }
 
-fn ready(parts: &[(&str, &Finding)]) -> Finding {
-    let first = |wanted: Option<bool>| parts.iter().find(|(_, finding)| finding.is_true == wanted);
-    let summary = |(r#type, finding): &(&str, &Finding)| {
-        format!("{type}: {}: {}", finding.reason, finding.message)
+fn ready(parts: &[(&str, Verdict)]) -> Verdict {
+    let first = |wanted: Option<bool>| parts.iter().find(|(_, verdict)| verdict.is_true == wanted);
+    let summary = |(r#type, verdict): &(&str, Verdict)| {
+        format!("{type}: {}: {}", verdict.reason, verdict.message)
     };
     match (first(Some(false)), first(None)) {
-        (Some(part), _) => Finding::new(Some(false), reasons::NOT_READY, summary(part)),
-        (None, Some(part)) => Finding::new(None, reasons::UNKNOWN, summary(part)),
-        (None, None) => Finding::new(Some(true), reasons::READY, ""),
+        (Some(part), _) => Verdict::new(Some(false), reasons::NOT_READY, summary(part)),
+        (None, Some(part)) => Verdict::new(None, reasons::UNKNOWN, summary(part)),
+        (None, None) => Verdict::new(Some(true), reasons::READY, ""),
     }
 }
 
@@ -276,7 +244,7 @@ fn counts(pods: &[BoundPod], generation: i64) -> PodCounts {
             let report = pod.report.as_ref();
             report.is_some_and(|report| {
                 report.backend.is_true == Some(true)
-                    && matches!(report.state, State::Serving | State::Other)
+                    && matches!(report.state, ServingState::Serving | ServingState::Other)
             })
         }),
     }
@@ -287,14 +255,14 @@ fn is_current(pod: &BoundPod, generation: i64) -> bool {
     report.is_some_and(|report| {
         report.served == Some(generation)
             && report.read == Some(generation)
-            && matches!(report.state, State::Serving | State::Other)
+            && matches!(report.state, ServingState::Serving | ServingState::Other)
     })
 }
 
 fn reports(pods: &[BoundPod]) -> impl Iterator<Item = (&str, &PolicyReport)> {
     pods.iter().filter_map(|pod| {
         let report = pod.report.as_ref()?;
-        (report.state != State::Removed).then_some((pod.name.as_str(), report))
+        (report.state != ServingState::Removed).then_some((pod.name.as_str(), report))
     })
 }
 
@@ -304,7 +272,7 @@ fn majority<'a>(
     pods: &'a [BoundPod],
     verdict: impl Fn(&'a PolicyReport) -> &'a Verdict,
     counts: impl Fn(&&PolicyReport) -> bool,
-) -> Option<Finding> {
+) -> Option<Verdict> {
     let mut complaints: BTreeMap<&str, Vec<(&str, &str)>> = BTreeMap::new();
     for (pod, report) in reports(pods).filter(|(_, report)| counts(report)) {
         let verdict = verdict(report);
@@ -324,7 +292,7 @@ fn majority<'a>(
     let names: Vec<_> = complaints.iter().map(|(pod, _)| *pod).collect();
     let (_, message) = complaints.first()?;
     let message = format!("{}: {message}", shown(&names));
-    Some(Finding::new(Some(false), reason, message))
+    Some(Verdict::new(Some(false), reason, message))
 }
 
 fn shown(names: &[&str]) -> String {
@@ -337,12 +305,12 @@ fn shown(names: &[&str]) -> String {
 
 fn condition(
     r#type: &str,
-    finding: Finding,
+    verdict: Verdict,
     before: &LockPolicyStatus,
     generation: i64,
     now: Wall,
 ) -> Condition {
-    let status = match finding.is_true {
+    let status = match verdict.is_true {
         Some(true) => "True",
         Some(false) => "False",
         None => "Unknown",
@@ -354,8 +322,8 @@ fn condition(
     Condition {
         type_: r#type.to_owned(),
         status: status.to_owned(),
-        reason: finding.reason,
-        message: finding.message,
+        reason: verdict.reason,
+        message: verdict.message,
         observed_generation: Some(generation),
         last_transition_time: since.unwrap_or_else(|| {
             Time(Timestamp::from_second(now.unix_seconds()).unwrap_or_default())

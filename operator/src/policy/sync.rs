@@ -6,17 +6,17 @@
 
 use std::{convert::Infallible, sync::Arc, time::Duration};
 
+use futures::SinkExt as _;
 use k8s_openapi::api::core::v1::{ConfigMap, Pod};
-use kube::runtime::{controller::Action, reflector::ObjectRef};
+use kube::runtime::controller::Action;
 use pawl_crds::names::annotations;
 use rand::RngExt as _;
 
 use super::{
-    context::Context,
-    lanes::Lane,
+    controller::Context,
     pod::{self, PodState},
     render,
-    report::{self, Report, State},
+    report::{Report, ServingState},
 };
 
 /// How often a sidecar that is in sync is asked. A random part of up to 10% is taken off.
@@ -49,104 +49,47 @@ enum SyncState {
 /// Asks the pod's sidecar once, touches the pod if necessary, and returns when to ask again. Errors are logged and
 /// retried.
 pub(super) async fn sync_pod(pod: Arc<Pod>, context: Arc<Context>) -> Result<Action, Infallible> {
-    // Before the first list of ConfigMaps, every pod looks as if it were behind. The list queues all pods again.
-    if !context.has_listed() {
+    let PodState::Running(address) = pod::state(&pod) else {
         return Ok(Action::await_change());
-    }
-    let (namespace, name) = named(&pod);
-    let key = (namespace.to_owned(), name.to_owned());
-    let address = match pod::state(&pod) {
-        PodState::Running(address) => address,
-        // The last report stays until the pod is deleted, because the pod may still hold leases.
-        PodState::Ended => return Ok(Action::await_change()),
-        PodState::NoSidecar | PodState::Starting => {
-            if context.reports.forget(&key).is_some() {
-                context.enqueue_policies_of(&pod).await;
-            }
-            return Ok(Action::await_change());
-        }
     };
-    if let Some(restarted) = pod::restarted(&pod) {
-        context
-            .annotate(&pod, annotations::RESTARTED, &restarted)
-            .await;
+    let writer = &context.writer;
+    if let Some(since) = pod::restarted(&pod) {
+        writer.annotate(&pod, annotations::RESTARTED, &since).await;
     }
-    let uid = pod.metadata.uid.as_deref().unwrap_or_default();
-    let lane = context.reports.lane(&key, uid);
-    let permit = context.lanes.permit(lane).await;
-    let answer = context.fetch.status(address, lane).await;
-    drop(permit);
-    let report = match answer {
-        Ok(answer) => report::parse(&answer, namespace, name).map_err(|error| error.to_string()),
-        Err(error) => Err(error.to_string()),
-    };
-    let report = report
-        .inspect_err(|error| {
-            tracing::debug!(namespace, pod = name, error, "a sidecar did not report");
-        })
-        .ok();
-    let rendered = rendered(&pod, &context);
-    let sync_state = sync_state(&rendered, report.as_ref());
-    let was_out_of_sync = context.reports.is_out_of_sync(&key);
-    let is_new = context.reports.store(&key, uid, report);
-    // The first timeout is short, so one missed answer decides nothing.
-    let is_decided = sync_state != SyncState::Unresponsive || lane != Lane::New;
-    let is_first = is_decided && context.unasked.lock().remove(&key);
+    let (namespace, name) = pod::name(&pod);
+    let report = context.fetch.report(address, namespace, name).await;
+    let report = report.inspect_err(|error| {
+        tracing::debug!(namespace, pod = name, %error, "a sidecar did not report");
+    });
+    let find = |policy| (policy, context.config_map(namespace, &render::name(policy)));
+    let rendered: Vec<_> = pod::policies(&pod).into_iter().map(find).collect();
+    let sync_state = sync_state(&rendered, report.as_ref().ok());
     let now = context.clock.now();
-    let since = context
-        .reports
-        .out_of_sync_since(&key, sync_state != SyncState::InSync, now);
-    // A policy that waits for the pod can go on once the pod is in sync, whatever it reports.
-    if is_new || is_first || was_out_of_sync && since.is_none() {
-        context.enqueue_policies_of(&pod).await;
-    }
-    let Some(since) = since else {
-        return Ok(Action::requeue(jittered(IN_SYNC_INTERVAL)));
+    let (is_news, since) = match context.sidecars.lock().get_mut(&pod) {
+        Some(sidecar) => (
+            sidecar.note(report.ok(), sync_state == SyncState::InSync, now),
+            sidecar.out_of_sync_since,
+        ),
+        None => return Ok(Action::await_change()),
     };
-    let out_of_sync = now.saturating_since(since);
-    let sum = render::sum(
-        rendered
-            .iter()
-            .map(|(policy, map)| (*policy, map.as_deref())),
-    );
-    if let Some(touch) = next_touch(&pod, sync_state, out_of_sync, &sum) {
-        context
-            .annotate(&pod, annotations::POLICY_SUM, &touch)
-            .await;
+    if is_news {
+        // It fails only after both controllers were dropped.
+        let _ = context.reported.clone().send(vec![Arc::clone(&pod)]).await;
     }
-    let longest = if sync_state == SyncState::Unresponsive {
-        UNRESPONSIVE_INTERVAL
-    } else {
-        IN_SYNC_INTERVAL
+    let Some(out_of_sync) = since.map(|since| now.saturating_since(since)) else {
+        let jitter = rand::rng().random_range(0.9..=1.0);
+        return Ok(Action::requeue(IN_SYNC_INTERVAL.mul_f64(jitter)));
     };
-    Ok(Action::requeue(
-        (out_of_sync / 2).clamp(MIN_INTERVAL, longest),
-    ))
-}
-
-impl Context {
-    /// Sets an annotation of a pod, unless it has that value. An error is logged, and a later call tries again.
-    async fn annotate(&self, pod: &Pod, name: &str, value: &str) {
-        if pod::annotation(pod, name) != Some(value)
-            && let Err(error) = self.writer.annotate(pod, name, value).await
-            && !error.is_stale()
-        {
-            let (namespace, pod) = named(pod);
-            tracing::warn!(namespace, pod, annotation = name, %error, "a pod was not annotated");
-        }
+    let maps = rendered.iter().map(|(name, map)| (*name, map.as_deref()));
+    if let Some(touch) = next_touch(&pod, sync_state, out_of_sync, &render::sum(maps)) {
+        writer.annotate(&pod, annotations::POLICY_SUM, &touch).await;
     }
-}
-
-/// The pod's policies, each with its ConfigMap.
-fn rendered<'a>(pod: &'a Pod, context: &Context) -> Vec<(&'a str, Option<Arc<ConfigMap>>)> {
-    let (namespace, _) = named(pod);
-    let find = |policy: &'a str| {
-        let named = ObjectRef::new(&render::name(policy)).within(namespace);
-        let map = context.config_maps.get(&named);
-        let ours = map.filter(|map| render::policy_of(map) == Some(policy));
-        (policy, ours)
+    let longest = match sync_state {
+        SyncState::Unresponsive => UNRESPONSIVE_INTERVAL,
+        SyncState::Behind | SyncState::InSync => IN_SYNC_INTERVAL,
     };
-    pod::policies(pod).into_iter().map(find).collect()
+    let pause = (out_of_sync / 2).clamp(MIN_INTERVAL, longest);
+    Ok(Action::requeue(pause))
 }
 
 fn sync_state(rendered: &[(&str, Option<Arc<ConfigMap>>)], report: Option<&Report>) -> SyncState {
@@ -158,10 +101,10 @@ fn sync_state(rendered: &[(&str, Option<Arc<ConfigMap>>)], report: Option<&Repor
         match (wanted, report.policies.get(*policy)) {
             // Generations are compared for equality, because they restart at 1 when a policy is recreated.
             (Some(wanted), Some(reported)) => {
-                reported.read != Some(wanted) || reported.state == State::Removed
+                reported.read != Some(wanted) || reported.state == ServingState::Removed
             }
             (Some(_), None) => true,
-            (None, Some(reported)) => reported.state != State::Removed,
+            (None, Some(reported)) => reported.state != ServingState::Removed,
             (None, None) => false,
         }
     });
@@ -197,18 +140,6 @@ fn next_touch(
     } else {
         format!("{sum}.{due}")
     })
-}
-
-fn named(pod: &Pod) -> (&str, &str) {
-    let metadata = &pod.metadata;
-    (
-        metadata.namespace.as_deref().unwrap_or_default(),
-        metadata.name.as_deref().unwrap_or_default(),
-    )
-}
-
-fn jittered(most: Duration) -> Duration {
-    most.mul_f64(rand::rng().random_range(0.9..=1.0))
 }
 
 #[cfg(test)]

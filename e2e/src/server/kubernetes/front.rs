@@ -1,4 +1,4 @@
-//! A proxy in front of the API server that counts requests and can answer them with an error.
+//! A proxy in front of the API server that counts requests and can answer them with an error, or withhold them.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -53,6 +53,9 @@ struct Shared {
 struct State {
     trouble: Option<Trouble>,
     counts: BTreeMap<String, u32>,
+    /// The resource whose writes are withheld.
+    withholds: Option<&'static str>,
+    withheld: Vec<Request<Vec<u8>>>,
 }
 
 impl Front {
@@ -101,6 +104,16 @@ impl Front {
     /// Answers all requests with this error from now on, or forwards them.
     pub fn set(&self, trouble: Option<Trouble>) {
         self.shared.state().trouble = trouble;
+    }
+
+    /// Neither forwards nor answers the writes of a resource, such as `configmaps`, from now on.
+    pub fn withhold_writes(&self, resource: &'static str) {
+        self.shared.state().withholds = Some(resource);
+    }
+
+    /// The writes that were withheld. A test sends them later, as a slow network would.
+    pub fn withheld(&self) -> Vec<Request<Vec<u8>>> {
+        self.shared.state().withheld.clone()
     }
 
     /// The number of requests by method since the last call. Watches are counted as `WATCH`.
@@ -167,11 +180,18 @@ async fn answer(
     } else {
         request.method().as_str()
     };
-    let trouble = {
+    let (trouble, withholds) = {
         let mut state = shared.state();
         *state.counts.entry(method.to_owned()).or_default() += 1;
-        state.trouble
+        (state.trouble, state.withholds)
     };
+    let path = request.uri().path();
+    if !request.method().is_safe() && withholds.is_some_and(|resource| path.contains(resource)) {
+        let (head, body) = request.into_parts();
+        let request = Request::from_parts(head, body.collect().await?.to_bytes().to_vec());
+        shared.state().withheld.push(request);
+        return std::future::pending().await;
+    }
     if let Some(trouble) = trouble {
         if trouble.is_late {
             let _ = sender

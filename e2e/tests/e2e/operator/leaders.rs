@@ -53,7 +53,7 @@ async fn a_paused_leader_is_succeeded_and_writes_no_more() {
     assert!(waited < PATIENCE, "it took over after {waited:?}");
     works(&world, "two").await;
 
-    // The old leader resumes with pending work, and must check its leadership before each write.
+    // The old leader resumes with pending work, and must drop it.
     world
         .policy("shop", "three", &json!({"backend": {"memory": {}}}))
         .await;

@@ -7,6 +7,7 @@ use kube::{
     Api,
     api::{DeleteParams, Patch, PatchParams},
 };
+use pawl_e2e::server::kubernetes::Front;
 use rustix::process::Signal;
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
@@ -86,6 +87,63 @@ async fn a_policy_that_is_recreated_with_another_server_waits_until_no_sidecar_h
         sleep(Duration::from_millis(50)).await;
     }
     what_is_remembered_goes_with_the_last_lease(&world).await;
+}
+
+/// The requests of a leader arrive after its successor has moved the policy to another server.
+#[tokio::test]
+async fn late_writes_of_a_former_leader_do_not_bring_the_old_server_back() {
+    const MAP: &str = "pawl-policy-payments";
+    let world = World::new().await;
+    world.server.namespace("shop").await;
+    let maps: Api<ConfigMap> = Api::namespaced(world.client.clone(), "shop");
+    let data = async |name: &str| {
+        let map = maps.get_opt(name).await.unwrap();
+        json!(map.and_then(|map| map.data)).to_string()
+    };
+    let front = Front::start(&world.server).await;
+    let first = world.operator_at("pawl-operator-a", &front.url());
+    world.policy("shop", "payments", &postgres(1, "2s")).await;
+    until("delivered", async || data(MAP).await.contains(":1/")).await;
+    let _second = world.operator("pawl-operator-b");
+
+    // The leader sends an update, and then a creation.
+    front.withhold_writes("configmaps");
+    world.policy("shop", "payments", &postgres(1, "3s")).await;
+    until("updated", async || !front.withheld().is_empty()).await;
+    let now = DeleteParams::default();
+    maps.delete(MAP, &now).await.unwrap();
+    let sent = front.withheld().len();
+    until("created", async || front.withheld().len() > sent).await;
+    first.process.signal(Signal::TERM);
+    let policies = world.policies("shop");
+    policies.delete("payments", &now).await.unwrap();
+    world.policy("shop", "payments", &postgres(2, "2s")).await;
+    until("moved", async || data(MAP).await.contains(":2/")).await;
+
+    for request in front.withheld() {
+        let shown = format!("{} {}", request.method(), request.uri());
+        let answer = world.client.request_text(request).await;
+        let is_conflict = matches!(&answer, Err(kube::Error::Api(status)) if status.code == 409);
+        assert!(is_conflict, "{shown}: {answer:?}");
+    }
+    assert!(data(MAP).await.contains(":2/"));
+
+    // The creation succeeds once the ConfigMap is gone, while leases at the second server may still exist.
+    policies.delete("payments", &now).await.unwrap();
+    maps.delete(MAP, &now).await.unwrap();
+    let mut accepted = 0;
+    for request in front.withheld() {
+        accepted += u32::from(world.client.request_text(request).await.is_ok());
+    }
+    assert_eq!((accepted, data(MAP).await.as_str()), (1, "null"));
+}
+
+async fn until(what: &str, is_so: impl AsyncFn() -> bool) {
+    let start = Instant::now();
+    while !is_so().await {
+        assert!(start.elapsed() < PATIENCE, "never {what}");
+        sleep(Duration::from_millis(20)).await;
+    }
 }
 
 async fn the_api_server_refuses_the_edit(world: &World) {

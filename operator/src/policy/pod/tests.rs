@@ -6,7 +6,6 @@ fn pod(patch: Value) -> Pod {
         "metadata": {
             "name": "app", "namespace": "shop",
             "annotations": {"pawl.dev/policies": "payments, orders"},
-            "managedFields": [{"manager": "kubectl"}],
         },
         "spec": {
             "initContainers": [{"name": "pawl-sidecar", "image": "x"}, {"name": "migrate"}],

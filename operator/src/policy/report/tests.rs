@@ -27,7 +27,7 @@ fn the_status_of_a_sidecar_is_parsed() {
     let report = &report.policies["payments"];
     assert_eq!(
         (report.read, report.served, report.state),
-        (Some(4), Some(3), State::Serving)
+        (Some(4), Some(3), ServingState::Serving)
     );
     assert_eq!(report.accepted.is_true, Some(false));
     assert_eq!(report.accepted.reason, "Invalid");
@@ -49,7 +49,7 @@ fn unknown_states_and_fields_are_tolerated() {
     let row = json!([{"name": "p", "namespace": "shop", "state": "Dreaming", "depth": 3}]);
     let report = parse(&status(json!({"policies": row})), "shop", "app-1").unwrap();
     let report = &report.policies["p"];
-    assert_eq!(report.state, State::Other);
+    assert_eq!(report.state, ServingState::Other);
     assert_eq!((report.read, report.accepted.is_true), (None, None));
     for answer in ["", "null", "[]", "{}", "{\"identity\":\"app-1\"}"] {
         assert!(

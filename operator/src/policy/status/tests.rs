@@ -1,6 +1,5 @@
 use std::net::SocketAddr;
 
-use pawl_crds::BackendKind;
 use serde_json::json;
 
 use super::*;
@@ -18,12 +17,7 @@ fn now() -> Wall {
     pawl_kit::clock::Clock::manual().0.wall()
 }
 
-fn good() -> Validated {
-    Validated {
-        backend: Some(BackendKind::Redis),
-        fault: None,
-    }
-}
+const REDIS: Option<BackendKind> = Some(BackendKind::Redis);
 
 fn verdict(is_true: Option<bool>, reason: &str) -> Verdict {
     Verdict {
@@ -37,7 +31,7 @@ fn report() -> PolicyReport {
     PolicyReport {
         read: Some(GENERATION),
         served: Some(GENERATION),
-        state: State::Serving,
+        state: ServingState::Serving,
         accepted: verdict(Some(true), "Valid"),
         backend: verdict(Some(true), "Connected"),
     }
@@ -52,7 +46,7 @@ fn pod(name: &str, report: Option<PolicyReport>) -> BoundPod {
 }
 
 fn status(delivery: &Delivery, pods: &[BoundPod]) -> LockPolicyStatus {
-    build(&policy(), &good(), delivery, pods, now())
+    build(&policy(), REDIS, delivery, pods, now())
 }
 
 /// Status and reason of each condition, in order.
@@ -185,7 +179,7 @@ fn each_fault_has_its_condition_and_reason() {
         (
             "a change of backend waits",
             Delivery::Rendered,
-            with(|report| report.state = State::Switching),
+            with(|report| report.state = ServingState::Switching),
             [
                 ("True", "Valid"),
                 ("True", "Connected"),
@@ -197,7 +191,7 @@ fn each_fault_has_its_condition_and_reason() {
             "no such backend in this version",
             Delivery::Rendered,
             with(|report| {
-                report.state = State::Refused;
+                report.state = ServingState::Refused;
                 report.accepted = verdict(Some(false), "SecretMissing");
                 report.backend = verdict(None, "Unknown");
             }),
@@ -233,14 +227,11 @@ fn each_fault_has_its_condition_and_reason() {
 fn an_invalid_policy_shows_why_and_keeps_its_backend() {
     let mut policy = policy();
     policy.status = json!({"backend": "redis"});
-    let fault = Validated {
-        backend: None,
-        fault: Some("spec.lease.ttl: must be at least 100ms".to_owned()),
-    };
+    let withheld = Delivery::Withheld("spec.lease.ttl: must be at least 100ms".to_owned());
     let mut old = report();
     (old.read, old.served) = (Some(3), Some(3));
     let pods = [pod("a", Some(old))];
-    let status = build(&policy, &fault, &Delivery::Withheld, &pods, now());
+    let status = build(&policy, None, &withheld, &pods, now());
     assert_eq!(status.backend.as_deref(), Some("redis"));
     assert_eq!(
         status.conditions[0].message,
@@ -281,7 +272,7 @@ fn the_most_frequent_reason_is_shown_with_pod_names() {
 #[test]
 fn a_removed_policy_with_leases_does_not_count_as_served() {
     let mut removed = report();
-    removed.state = State::Removed;
+    removed.state = ServingState::Removed;
     let status = status(&Delivery::Rendered, &[pod("a", Some(removed))]);
     assert_eq!(status.conditions[1].reason, "Unknown");
     assert_eq!(status.conditions[2].reason, "Pending");
@@ -293,15 +284,15 @@ fn only_a_transition_changes_the_transition_time() {
     let mut policy = policy();
     let (clock, hand) = pawl_kit::clock::Clock::manual();
     let pods = [pod("a", Some(report()))];
-    let first = build(&policy, &good(), &Delivery::Rendered, &pods, clock.wall());
+    let first = build(&policy, REDIS, &Delivery::Rendered, &pods, clock.wall());
     policy.status = serde_json::to_value(&first).unwrap();
     hand.advance(std::time::Duration::from_secs(60));
-    let again = build(&policy, &good(), &Delivery::Rendered, &pods, clock.wall());
+    let again = build(&policy, REDIS, &Delivery::Rendered, &pods, clock.wall());
     assert_eq!(first, again);
     let mut down = report();
     down.backend = verdict(Some(false), "Unreachable");
     let pods = [pod("a", Some(down))];
-    let after = build(&policy, &good(), &Delivery::Rendered, &pods, clock.wall());
+    let after = build(&policy, REDIS, &Delivery::Rendered, &pods, clock.wall());
     let times = |status: &LockPolicyStatus| {
         let times = status.conditions.iter();
         times
@@ -356,12 +347,12 @@ fn held_back_names_the_pods_and_is_written_when_they_change() {
 #[test]
 fn a_change_of_backend_for_efficiency_warns_of_two_holders() {
     let mut switching = report();
-    switching.state = State::Switching;
+    switching.state = ServingState::Switching;
     let pods = [pod("a", Some(switching))];
     for (purpose, has_warning) in [("Efficiency", true), ("Correctness", false)] {
         let mut policy = policy();
         policy.spec = json!({"purpose": purpose});
-        let status = build(&policy, &good(), &Delivery::Rendered, &pods, now());
+        let status = build(&policy, REDIS, &Delivery::Rendered, &pods, now());
         let message = &status.conditions[2].message;
         assert_eq!(
             message.contains("a key can have two holders"),

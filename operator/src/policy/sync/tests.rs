@@ -17,7 +17,7 @@ fn map(generation: i64) -> Arc<ConfigMap> {
     Arc::new(render::config_map(&policy))
 }
 
-fn report(read: i64, served: i64, state: State) -> Report {
+fn report(read: i64, served: i64, state: ServingState) -> Report {
     let verdict = Verdict {
         is_true: Some(true),
         reason: "Valid".to_owned(),
@@ -37,7 +37,7 @@ fn report(read: i64, served: i64, state: State) -> Report {
 
 #[test]
 fn a_pod_is_behind_when_it_has_not_read_what_is_rendered() {
-    let serving = State::Serving;
+    let serving = ServingState::Serving;
     for (rendered, report, expected) in [
         (Some(map(4)), Some(report(4, 4, serving)), SyncState::InSync),
         (Some(map(4)), Some(report(3, 3, serving)), SyncState::Behind),
@@ -47,12 +47,16 @@ fn a_pod_is_behind_when_it_has_not_read_what_is_rendered() {
         (Some(map(1)), Some(report(9, 9, serving)), SyncState::Behind),
         (
             Some(map(1)),
-            Some(report(1, 1, State::Removed)),
+            Some(report(1, 1, ServingState::Removed)),
             SyncState::Behind,
         ),
         (Some(map(1)), Some(Report::default()), SyncState::Behind),
         (None, Some(report(4, 4, serving)), SyncState::Behind),
-        (None, Some(report(4, 4, State::Removed)), SyncState::InSync),
+        (
+            None,
+            Some(report(4, 4, ServingState::Removed)),
+            SyncState::InSync,
+        ),
         (None, Some(Report::default()), SyncState::InSync),
         (Some(map(4)), None, SyncState::Unresponsive),
     ] {

@@ -253,19 +253,22 @@ async fn the_operator_may_write_its_own_config_maps(cluster: &Cluster) {
         .create(&PostParams::default(), &map("settings", "somebody"))
         .await
         .expect("the administrator may");
-    let apply = async |name: &str| {
-        let mut map = map(name, "pawl-operator");
-        map.metadata.managed_fields = None;
-        let params = PatchParams::apply("pawl-operator").force();
-        let answer = maps.patch(name, &params, &Patch::Apply(&map)).await;
+    let params = PostParams::default();
+    let update = async |name: &str| {
+        let answer = maps
+            .replace(name, &params, &map(name, "pawl-operator"))
+            .await;
         answer.map(|_| ()).map_err(|error| error.to_string())
     };
-    until_refused(|| apply("settings"), "whose name starts with pawl-policy-").await;
-    apply("pawl-policy-p")
+    until_refused(|| update("settings"), "whose name starts with pawl-policy-").await;
+    let other = maps.create(&params, &map("other", "pawl-operator")).await;
+    let refusal = other.expect_err("the name has no prefix").to_string();
+    assert!(refusal.contains("whose name starts with"), "{refusal}");
+    maps.create(&params, &map("pawl-policy-p", "pawl-operator"))
         .await
         .expect("the account may do this");
-    apply("pawl-policy-p").await.expect("again");
-    let refusal = apply("pawl-policy-taken")
+    update("pawl-policy-p").await.expect("it is its own");
+    let refusal = update("pawl-policy-taken")
         .await
         .expect_err("the object belongs to another owner");
     assert!(refusal.contains("that it made"), "{refusal}");

@@ -1,0 +1,32 @@
+use k8s_openapi::api::core::v1::Pod;
+use serde_json::json;
+
+use super::*;
+
+#[test]
+fn a_new_list_reports_what_was_deleted_or_replaced_meanwhile() {
+    let mut watch = Watch::<Pod> {
+        events: stream::empty().boxed(),
+        writer: Writer::default(),
+        concern: Readiness::new().concern("watch/pods"),
+    };
+    let store = watch.writer.as_reader();
+    let mut list = |pods: &[(&str, &str)]| {
+        assert!(watch.store(Event::Init).is_none());
+        for (name, uid) in pods {
+            let pod = json!({"metadata": {"name": name, "uid": uid}});
+            let listed = Event::InitApply(serde_json::from_value(pod).unwrap());
+            assert!(watch.store(listed).is_none(), "the cache lacks it");
+        }
+        let changed = watch.store(Event::InitDone).unwrap().into_iter();
+        let outline = |pod: Arc<Pod>| (pod.metadata.uid.clone(), is_deleted(&store, &pod));
+        let mut changed: Vec<_> = changed.map(outline).collect();
+        changed.sort();
+        json!(changed)
+    };
+    list(&[("kept", "1"), ("deleted", "2"), ("replaced", "3")]);
+    assert_eq!(
+        list(&[("kept", "1"), ("replaced", "4")]),
+        json!([["1", false], ["2", true], ["3", true], ["4", false]])
+    );
+}
