@@ -53,7 +53,7 @@ fn taken(request: &Request<'_>) {
         let is_plain = |byte: &u8| *byte == b'\t' || !byte.is_ascii_control();
         assert!(value.iter().all(is_plain), "{value:?}");
     }
-    if let Some(route) = Route::parse(request.path)
+    if let Some(route) = Route::parse(request.method, request.path)
         && let Ok(key) = route::key(route.key)
     {
         assert_eq!(Key::try_new(key.as_str()), Ok(key));

@@ -17,7 +17,7 @@ use crate::transport::Socket;
 
 /// Calls the verb of a request, which answers at once or leaves a step that waits.
 pub(super) fn begin(api: &Rc<Api>, request: &Request<'_>, socket: &Socket) -> (Step, Trace) {
-    let route = Route::parse(request.path);
+    let route = Route::parse(request.method, request.path);
     let trace = Trace::begin(request, route.map_or("", |route| route.pattern));
     let step = match route {
         Some(route) => call(api, request, route, socket),
@@ -33,9 +33,7 @@ fn call(
     route: Route<'_>,
     socket: &Socket,
 ) -> Result<Step, ApiError> {
-    let verb = route
-        .verb(request.method)
-        .ok_or_else(|| ApiError::Method(route.allow()))?;
+    let verb = route.verb.ok_or_else(|| ApiError::Method(route.allow()))?;
     let confirm = confirm(request.query, verb)?;
     // A verb with fields reports their faults after those of the token and the key.
     let body = match Body::parse(request.headers.content_type, &request.body, verb) {

@@ -40,6 +40,8 @@ pub struct Route<'a> {
     pub name: &'a str,
     /// The rest of the path. In a route with a key it is the key, as it was written: see [`key`].
     pub key: &'a str,
+    /// The verb of the request's method, if the path has that method.
+    pub verb: Option<Verb>,
     verbs: &'static [(&'static str, Verb)],
 }
 
@@ -77,7 +79,7 @@ impl Verb {
 
 impl<'a> Route<'a> {
     /// The route of a path; nothing for an unknown path.
-    pub fn parse(path: &'a str) -> Option<Self> {
+    pub fn parse(method: &str, path: &'a str) -> Option<Self> {
         use Verb::{
             Acquire, AcquireSeveral, Events, Fence, Inspect, Overview, Release, Renew, Show,
         };
@@ -102,18 +104,14 @@ impl<'a> Route<'a> {
             _ => return None,
         };
         let key = rest.unwrap_or_default();
+        let verb = verbs.iter().find(|(known, _)| *known == method);
         Some(Self {
             pattern,
             name,
             key,
+            verb: verb.map(|(_, verb)| *verb),
             verbs,
         })
-    }
-
-    /// The verb of a method, if the route has it.
-    pub fn verb(self, method: &str) -> Option<Verb> {
-        let found = self.verbs.iter().find(|(known, _)| *known == method);
-        found.map(|(_, verb)| *verb)
     }
 
     /// The methods of the route, as `Allow` names them.
@@ -152,8 +150,8 @@ mod tests {
             ("GET", "/v1/leases/7/events", Verb::Events, "7", "events"),
             ("POST", "/v1/fences/p/renew", Verb::Fence, "p", "renew"),
         ] {
-            let route = Route::parse(path).unwrap();
-            let found = (route.verb(method), route.name, route.key);
+            let route = Route::parse(method, path).unwrap();
+            let found = (route.verb, route.name, route.key);
             assert_eq!(found, (Some(verb), name, key), "{path}");
         }
         for path in [
@@ -166,7 +164,7 @@ mod tests {
             "//v1/locks/p",
             "/",
         ] {
-            assert!(Route::parse(path).is_none(), "{path}");
+            assert!(Route::parse("GET", path).is_none(), "{path}");
         }
     }
 
