@@ -10,7 +10,7 @@ use pawl_e2e::server::{
 };
 use pawl_lock::{
     Backend,
-    backend::{Category, Outcome, Renewed},
+    backend::{Category, Renewed},
 };
 use pawl_sidecar::backend::redis::{Redis, RedisConfig, SentinelConfig, connection::TlsSource};
 use tokio::{
