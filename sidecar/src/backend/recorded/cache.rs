@@ -39,14 +39,14 @@ pub struct Cache {
     pub(super) sink: Arc<EventSink>,
     /// Random numbers, which a simulation repeats.
     pub(super) random: fn() -> u64,
-    state: Mutex<Known>,
+    state: Mutex<Cached>,
     /// Notified when a watch begins or ends earlier than was planned.
     watches: Notify,
     has_watches: bool,
 }
 
 #[derive(Default)]
-struct Known {
+struct Cached {
     locks: HashMap<Key, Lock>,
     pulses: Pulses,
     watches: Watches,
@@ -147,7 +147,7 @@ impl Cache {
     ) -> Result<Decided<T>, NoRoom> {
         let mut state = self.state();
         state.make_room(key);
-        let Known { locks, pulses, .. } = &mut *state;
+        let Cached { locks, pulses, .. } = &mut *state;
         let lock = locks.entry(key.clone()).or_default();
         let record = known.map(|known| known.record.clone());
         let view = moment.view(&lock.seen, pulses);
@@ -461,12 +461,12 @@ impl Cache {
     }
 
     /// Plans the watch of a key's record after its use has changed.
-    fn plan(&self, state: &mut Known, key: &Key) {
+    fn plan(&self, state: &mut Cached, key: &Key) {
         if !self.has_watches {
             return;
         }
         let now = self.clock.now();
-        let Known { locks, watches, .. } = state;
+        let Cached { locks, watches, .. } = state;
         let Some(lock) = locks.get(key) else {
             return;
         };
@@ -491,7 +491,7 @@ impl Cache {
         self.state().watches.is_wanted(name)
     }
 
-    fn state(&self) -> MutexGuard<'_, Known> {
+    fn state(&self) -> MutexGuard<'_, Cached> {
         self.state.lock()
     }
 }

@@ -6,12 +6,12 @@ use pawl_lock::{
     record::{Claim, Draft, Version},
 };
 
-use super::{Known, Lock, Moment, Name, OwnClaim, Role, Snapshot};
+use super::{Cached, Lock, Moment, Name, OwnClaim, Role, Snapshot};
 
 /// How many records are remembered that this process has no part in.
 const MAX_IDLE: usize = 2_000;
 
-impl Known {
+impl Cached {
     pub(super) fn version(&self, name: &Name) -> Option<Version> {
         let Name::Lock(key) = name else {
             return None;
