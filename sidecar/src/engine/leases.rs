@@ -1,7 +1,6 @@
 //! The leases that applications hold, and a memory of how the last ones ended.
 
 use std::{
-    collections::HashMap,
     rc::{Rc, Weak},
     time::Duration,
 };
@@ -15,8 +14,7 @@ use pawl_lock::{
 use tokio::sync::{oneshot, watch};
 
 use super::{
-    KeyGrant, LeaseError, LeaseEvent, LeaseId, Limit,
-    arena::Id,
+    EngineError, IdMap, KeyGrant, LeaseEvent, LeaseId, Limit, SlotId,
     ended::{End, Ended},
     service::Service,
 };
@@ -36,7 +34,7 @@ pub(super) struct Lease {
     pub(super) ttl: Ttl,
     pub(super) granted: Instant,
     pub(super) granted_at: Wall,
-    pub(super) parts: Parts,
+    pub(super) keys: LeasedKeys,
     /// The connections that its grant was answered on, except those that were reset.
     pub(super) connections: Vec<Weak<()>>,
     /// Whether its owner has shown that it read the grant.
@@ -53,8 +51,8 @@ pub(super) struct Lease {
 
 /// One key of a lease.
 #[derive(Clone, Debug)]
-pub(super) struct Part {
-    pub(super) slot: Id,
+pub(super) struct LeasedKey {
+    pub(super) slot: SlotId,
     pub(super) lease: LeaseRef,
     pub(super) key: Key,
     pub(super) token: FencingToken,
@@ -62,30 +60,30 @@ pub(super) struct Part {
 
 /// The keys of a lease, in the order of their bytes.
 #[derive(Debug)]
-pub(super) enum Parts {
-    One(Part),
+pub(super) enum LeasedKeys {
+    One(LeasedKey),
     /// At least one.
-    Several(Box<[Part]>),
+    Several(Box<[LeasedKey]>),
 }
 
-impl Parts {
-    pub(super) fn as_slice(&self) -> &[Part] {
+impl LeasedKeys {
+    pub(super) fn as_slice(&self) -> &[LeasedKey] {
         match self {
-            Self::One(part) => std::slice::from_ref(part),
-            Self::Several(parts) => parts,
+            Self::One(leased) => std::slice::from_ref(leased),
+            Self::Several(keys) => keys,
         }
     }
 
     /// The slots of the keys, and the numbers that the slots know the lease by.
-    pub(super) fn ids(&self) -> Vec<(Id, LeaseRef)> {
-        let parts = self.as_slice().iter();
-        parts.map(|part| (part.slot, part.lease)).collect()
+    pub(super) fn ids(&self) -> Vec<(SlotId, LeaseRef)> {
+        let keys = self.as_slice().iter();
+        keys.map(|leased| (leased.slot, leased.lease)).collect()
     }
 
     pub(super) fn grants(&self) -> Vec<KeyGrant> {
-        let grant = |part: &Part| KeyGrant {
-            key: part.key.clone(),
-            token: part.token,
+        let grant = |leased: &LeasedKey| KeyGrant {
+            key: leased.key.clone(),
+            token: leased.token,
         };
         self.as_slice().iter().map(grant).collect()
     }
@@ -99,11 +97,6 @@ impl Lease {
         self.is_bound || self.attached > 0 || self.connections.iter().any(is_open)
     }
 
-    fn renewals(&self) -> usize {
-        let count = |renewals| Rc::strong_count(renewals) - 1;
-        self.renewals.as_ref().map_or(0, count)
-    }
-
     /// Publishes the last event. The sender is dropped with the lease, so none follows.
     fn publish_end(&self, end: End) {
         if let Some(changes) = &self.changes {
@@ -115,13 +108,6 @@ impl Lease {
     }
 }
 
-/// A renewal of one key that a caller asked for.
-#[derive(Debug)]
-struct Renewal {
-    answer: oneshot::Sender<Renewed>,
-    _count: Rc<()>,
-}
-
 /// A slot's answer to a renewal.
 pub(super) type Renewed = Result<Deadline, RenewRefusal>;
 /// The backend's answers about a released lease. Only [`Confirmation::Unknown`] is followed by another.
@@ -131,29 +117,21 @@ pub(super) type Answers = watch::Receiver<Option<Confirmation>>;
 #[derive(Debug)]
 struct Unconfirmed {
     /// Its keys without a final answer.
-    left: Vec<(Id, LeaseRef)>,
+    left: Vec<(SlotId, LeaseRef)>,
     answer: watch::Sender<Option<Confirmation>>,
-}
-
-/// A renewal that is to be given to a slot.
-#[derive(Debug)]
-pub(super) struct Begun {
-    pub(super) slot: Id,
-    pub(super) lease: LeaseRef,
-    pub(super) id: RenewId,
-    pub(super) answer: oneshot::Receiver<Renewed>,
 }
 
 /// Every lease of the engine, with the calls on leases that wait for an answer of their slots.
 #[derive(Debug, Default)]
 pub(super) struct Leases {
-    alive: HashMap<LeaseId, Lease>,
+    alive: IdMap<LeaseId, Lease>,
     ended: Ended,
-    renewals: HashMap<RenewId, Renewal>,
+    /// The callers of renewals, each with its share of [`Lease::renewals`].
+    renewals: IdMap<RenewId, (oneshot::Sender<Renewed>, Rc<()>)>,
     last_renewal: u64,
-    unconfirmed: HashMap<LeaseId, Unconfirmed>,
+    unconfirmed: IdMap<LeaseId, Unconfirmed>,
     /// The lease of each key in [`Unconfirmed::left`].
-    unconfirmed_parts: HashMap<(Id, LeaseRef), LeaseId>,
+    unconfirmed_keys: IdMap<(SlotId, LeaseRef), LeaseId>,
 }
 
 impl Leases {
@@ -170,12 +148,12 @@ impl Leases {
     }
 
     /// A lease that has not ended; the error says how it ended.
-    pub(super) fn get(&self, id: &LeaseId) -> Result<&Lease, LeaseError> {
+    pub(super) fn get(&self, id: &LeaseId) -> Result<&Lease, EngineError> {
         self.alive.get(id).ok_or_else(|| self.ended.error(id))
     }
 
     /// See [`Leases::get`].
-    pub(super) fn get_mut(&mut self, id: &LeaseId) -> Result<&mut Lease, LeaseError> {
+    pub(super) fn get_mut(&mut self, id: &LeaseId) -> Result<&mut Lease, EngineError> {
         self.alive.get_mut(id).ok_or_else(|| self.ended.error(id))
     }
 
@@ -190,10 +168,8 @@ impl Leases {
         now: Instant,
         id: &LeaseId,
         end: End,
-    ) -> Result<Lease, LeaseError> {
-        let Some(lease) = self.alive.remove(id) else {
-            return Err(self.ended.error(id));
-        };
+    ) -> Result<Lease, EngineError> {
+        let lease = self.alive.remove(id).ok_or_else(|| self.ended.error(id))?;
         self.ended.add(now, *id, end);
         lease.publish_end(end);
         let lost = match end {
@@ -208,38 +184,33 @@ impl Leases {
         Ok(lease)
     }
 
-    /// Enters a renewal for every key of a lease. Each is counted until [`Leases::renewed`] has its answer.
-    pub(super) fn begin_renewals(&mut self, id: &LeaseId) -> Result<Vec<Begun>, LeaseError> {
-        let Some(lease) = self.alive.get_mut(id) else {
-            return Err(self.ended.error(id));
-        };
-        let parts = lease.parts.as_slice();
-        if lease.renewals() >= MAX_RENEWALS * parts.len() {
-            return Err(LeaseError::Limit {
+    /// Enters a renewal for every key of a lease, and passes each to `push`. Each is counted until [`Leases::renewed`] has its
+    /// answer.
+    pub(super) fn begin_renewals(
+        &mut self,
+        id: &LeaseId,
+        mut push: impl FnMut(&LeasedKey, RenewId),
+    ) -> Result<Vec<oneshot::Receiver<Renewed>>, EngineError> {
+        let lease = self.alive.get_mut(id).ok_or_else(|| self.ended.error(id))?;
+        let (keys, count) = (
+            lease.keys.as_slice(),
+            lease.renewals.get_or_insert_default(),
+        );
+        if Rc::strong_count(count) > MAX_RENEWALS * keys.len() {
+            return Err(EngineError::Limit {
                 limit: Limit::Renewals,
-                most: MAX_RENEWALS as u64,
+                most: MAX_RENEWALS,
                 retry_after: RENEWALS_RETRY,
             });
         }
-        let count = lease.renewals.get_or_insert_default();
-        let mut begun = Vec::with_capacity(parts.len());
-        for part in parts {
+        let begin = |leased| {
             self.last_renewal += 1;
-            let id = RenewId(self.last_renewal);
-            let (sender, answer) = oneshot::channel();
-            let renewal = Renewal {
-                answer: sender,
-                _count: Rc::clone(count),
-            };
-            self.renewals.insert(id, renewal);
-            begun.push(Begun {
-                slot: part.slot,
-                lease: part.lease,
-                id,
-                answer,
-            });
-        }
-        Ok(begun)
+            let (id, (sender, answer)) = (RenewId(self.last_renewal), oneshot::channel());
+            self.renewals.insert(id, (sender, Rc::clone(count)));
+            push(leased, id);
+            answer
+        };
+        Ok(keys.iter().map(begin).collect())
     }
 
     /// A number for a renewal that has no caller.
@@ -250,32 +221,37 @@ impl Leases {
 
     /// Hands a slot's answer to the caller of the renewal, if it has one.
     pub(super) fn renewed(&mut self, id: RenewId, result: Renewed) {
-        if let Some(renewal) = self.renewals.remove(&id) {
+        if let Some((caller, _)) = self.renewals.remove(&id) {
             // Fails if the caller is gone. The renewal stands.
-            let _ = renewal.answer.send(result);
+            let _ = caller.send(result);
         }
     }
 
     /// Prepares for the backend's answers about a lease that is about to be released. If a caller has released it before in this
     /// way, returns the next answer, or `None` if the last one was that it is released.
-    pub(super) fn ask(&mut self, id: &LeaseId) -> Result<Option<Answers>, LeaseError> {
+    pub(super) fn ask(&mut self, id: &LeaseId) -> Result<Option<Answers>, EngineError> {
         if let Some(asked) = self.unconfirmed.get(id) {
             return Ok(Some(asked.answer.subscribe()));
         }
         let Some(lease) = self.alive.get(id) else {
             return self.ended.confirmed(id).map(|()| None);
         };
-        let left = lease.parts.ids();
-        self.unconfirmed_parts
-            .extend(left.iter().map(|part| (*part, *id)));
+        let left = lease.keys.ids();
+        self.unconfirmed_keys
+            .extend(left.iter().map(|leased| (*leased, *id)));
         let (answer, answers) = watch::channel(None);
         self.unconfirmed.insert(*id, Unconfirmed { left, answer });
         Ok(Some(answers))
     }
 
     /// Takes the backend's answer about one key of a released lease.
-    pub(super) fn confirmed(&mut self, now: Instant, part: (Id, LeaseRef), answer: Confirmation) {
-        let Some(id) = self.unconfirmed_parts.get(&part).copied() else {
+    pub(super) fn confirmed(
+        &mut self,
+        now: Instant,
+        leased: (SlotId, LeaseRef),
+        answer: Confirmation,
+    ) {
+        let Some(id) = self.unconfirmed_keys.get(&leased).copied() else {
             return;
         };
         let Some(asked) = self.unconfirmed.get_mut(&id) else {
@@ -284,8 +260,8 @@ impl Leases {
         let end = match &answer {
             Confirmation::Unknown(_) => None,
             Confirmation::Released => {
-                self.unconfirmed_parts.remove(&part);
-                asked.left.retain(|left| *left != part);
+                self.unconfirmed_keys.remove(&leased);
+                asked.left.retain(|left| *left != leased);
                 if !asked.left.is_empty() {
                     return;
                 }
@@ -303,8 +279,8 @@ impl Leases {
     /// Forgets that a caller asked about a lease.
     fn forget_question(&mut self, id: &LeaseId) {
         let asked = self.unconfirmed.remove(id);
-        for part in asked.into_iter().flat_map(|asked| asked.left) {
-            self.unconfirmed_parts.remove(&part);
+        for leased in asked.into_iter().flat_map(|asked| asked.left) {
+            self.unconfirmed_keys.remove(&leased);
         }
     }
 
@@ -316,7 +292,7 @@ impl Leases {
             self.ended.len(),
             self.renewals.capacity(),
             self.unconfirmed.capacity(),
-            self.unconfirmed_parts.capacity(),
+            self.unconfirmed_keys.capacity(),
         ]
     }
 }

@@ -1,12 +1,13 @@
 //! The engine's own task: it polls backend calls, hints, timers and keepers, and ends the engine.
 
 use std::{
-    future::{Future, poll_fn},
-    pin::{Pin, pin},
+    future::{pending, poll_fn},
+    pin::pin,
     task::{Context, Poll},
     time::Duration,
 };
 
+use futures::future::{FutureExt, LocalBoxFuture};
 use pawl_crds::Purpose;
 use pawl_kit::drain::Signal;
 use pawl_lock::{
@@ -19,14 +20,15 @@ use tokio::task::JoinSet;
 use super::{
     Ending, Engine, EngineError, OnTerm, keeper,
     service::Service,
-    state::{Stage, State},
+    state::{EngineState, Stage},
     timers::Due,
 };
 
-/// The answers that are taken in one turn, before other tasks of the thread run.
-const ANSWERS_PER_TURN: usize = 128;
 /// How long the backends have to confirm releases at the end.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The engine's one timer of the runtime.
+type Sleep = LocalBoxFuture<'static, ()>;
 
 /// A task of the engine panicked.
 #[derive(Debug, thiserror::Error)]
@@ -45,15 +47,15 @@ impl Engine {
     /// [`EngineFailure`], a bug: the process must end.
     pub async fn run(&self, drain: Signal, ending: Ending) -> Result<(), EngineFailure> {
         let mut keepers = JoinSet::new();
-        let mut timer = None;
+        let mut sleep = pending().boxed_local();
         let result = {
             let mut drain = pin!(drain.draining());
             poll_fn(|cx| {
                 self.inner.bell.engine.register(cx.waker());
-                if !self.is_draining() && drain.as_mut().poll(cx).is_ready() {
+                if !self.state().is_draining() && drain.as_mut().poll(cx).is_ready() {
                     self.drain(ending);
                 }
-                self.turn(cx, &mut keepers, &mut timer)
+                self.turn(cx, &mut keepers, &mut sleep)
             })
             .await
         };
@@ -67,7 +69,7 @@ impl Engine {
         let mut state = self.state();
         tracing::info!(
             leases = state.leases.len(),
-            waiters = state.acquisitions.len(),
+            waiters = state.waiters.len(),
             ?grace,
             ?on_term,
             "draining the locks"
@@ -87,39 +89,19 @@ impl Engine {
         &self,
         cx: &mut Context<'_>,
         keepers: &mut JoinSet<()>,
-        timer: &mut Option<Timer>,
+        sleep: &mut Sleep,
     ) -> Poll<Result<(), EngineFailure>> {
-        let clock = self.clock();
         let mut state = self.state();
         if self.inner.bell.rang() {
             state.read_mail();
         }
-        state.calls.set_waker(cx.waker());
-        let mut now = clock.now();
+        let now = self.clock().now();
         state.settle(now);
         state.release_bound(cx, now);
-        let mut answers = 0;
-        while let Some(answered) = state.calls.poll_answered(cx) {
-            now = clock.now();
-            state.answered(now, answered);
-            state.settle(now);
-            answers += 1;
-            if answers == ANSWERS_PER_TURN {
-                cx.waker().wake_by_ref();
-                break;
-            }
-        }
-        loop {
-            state.tick(now);
-            state.settle(now);
-            let next = state.timers.next();
-            if !poll_timer(cx, timer, next, |at| {
-                Box::pin(sleep_until(clock.clone(), at))
-            }) {
-                break;
-            }
-            now = clock.now();
-        }
+        let now = state.poll_calls(now);
+        state.tick(now);
+        state.settle(now);
+        state.set_alarm(cx, now, sleep);
         if state.close_emptied(&self.inner.metrics) {
             self.inner.is_stale.set(true);
         }
@@ -152,37 +134,26 @@ impl Engine {
     }
 }
 
-async fn sleep_until(clock: pawl_kit::clock::Clock, at: Instant) {
-    clock.sleep_until(at).await;
-}
-
-/// The one timer of the engine: its instant, and the sleep until then.
-type Timer = (Instant, Pin<Box<dyn Future<Output = ()>>>);
-
-/// Sets the timer to `next` if it is set to a later instant, and polls it. `true` if it has fired.
-fn poll_timer(
-    cx: &mut Context<'_>,
-    timer: &mut Option<Timer>,
-    next: Option<Instant>,
-    sleep: impl FnOnce(Instant) -> Pin<Box<dyn Future<Output = ()>>>,
-) -> bool {
-    let Some(next) = next else {
-        *timer = None;
-        return false;
-    };
-    if timer.as_ref().is_none_or(|(set, _)| *set > next) {
-        *timer = Some((next, sleep(next)));
+impl EngineState {
+    /// Has the engine's task woken at its first timer or timeout of a call, or before.
+    fn set_alarm(&mut self, cx: &mut Context<'_>, now: Instant, sleep: &mut Sleep) {
+        let timeout = self.calls.first().map(|(end, _)| end);
+        let next = self.timers.next().into_iter().chain(timeout).min();
+        let alarm = &mut self.timers.alarm;
+        alarm.take_if(|alarm| *alarm <= now);
+        if let Some(next) = next
+            && alarm.is_none_or(|alarm| next < alarm)
+        {
+            let clock = self.clock.clone();
+            *sleep = Box::pin(async move { clock.sleep_until(next).await });
+            *alarm = Some(next);
+        }
+        if alarm.is_some() && sleep.poll_unpin(cx).is_ready() {
+            *alarm = None;
+            cx.waker().wake_by_ref();
+        }
     }
-    let rang = timer
-        .as_mut()
-        .is_some_and(|(_, sleep)| sleep.as_mut().poll(cx).is_ready());
-    if rang {
-        *timer = None;
-    }
-    rang
-}
 
-impl State {
     /// Passes the events of the backends on to their slots.
     fn read_mail(&mut self) {
         let services: Vec<_> = self
@@ -198,43 +169,31 @@ impl State {
     }
 
     fn pass_on(&mut self, service: &Service, event: BackendEvent) {
-        let slots = service.slots.borrow();
-        match event {
-            BackendEvent::Wanted { key, wanted } => {
-                if let Some(slot) = slots.get(&key) {
-                    self.slots.push(*slot, Event::Wanted(wanted));
-                }
-            }
-            BackendEvent::Turn { key } => {
-                if let Some(slot) = slots.get(&key) {
-                    self.slots.push(*slot, Event::Turn);
-                }
-            }
+        let (key, event) = match event {
+            BackendEvent::Wanted { key, wanted } => (key, Event::Wanted(wanted)),
+            BackendEvent::Turn { key } => (key, Event::Turn),
             BackendEvent::Granted {
                 key,
                 hold,
                 request,
                 granted,
-            } => {
-                if let Some(slot) = slots.get(&key) {
-                    let event = Event::Granted {
-                        hold,
-                        request,
-                        granted,
-                    };
-                    self.slots.push(*slot, event);
-                }
-            }
-            BackendEvent::Resync => {
-                for slot in slots.values() {
-                    self.slots.push(*slot, Event::Reconnected);
-                }
-            }
+            } => (
+                key,
+                Event::Granted {
+                    hold,
+                    request,
+                    granted,
+                },
+            ),
+            BackendEvent::Resync => return self.slots.push_all(service, || Event::Reconnected),
             BackendEvent::SessionLost { session } => {
-                for slot in slots.values() {
-                    self.slots.push(*slot, Event::SessionLost { session });
-                }
+                return self
+                    .slots
+                    .push_all(service, || Event::SessionLost { session });
             }
+        };
+        if let Some(slot) = service.slots.borrow().get(&key) {
+            self.slots.push(*slot, event);
         }
     }
 

@@ -1,21 +1,18 @@
 //! The loop that gives events to slots and carries out their actions.
 
-use std::{rc::Rc, task::Poll, time::Duration};
-
 use pawl_lock::{
     Instant, LeaseRef,
-    slot::{Action, Call, CallId, Event, LeaseChange},
+    slot::{Action, LeaseChange},
 };
 
 use super::{
-    arena::Id,
-    call::{self, Answered},
+    SlotId,
     slots::Holding,
-    state::{Stage, State},
+    state::{EngineState, Stage},
     timers::Due,
 };
 
-impl State {
+impl EngineState {
     /// Gives the listed events to their slots and carries out the answers, until nothing is left to do. It ends, because
     /// each event leads to a bounded number of others.
     pub(super) fn settle(&mut self, now: Instant) {
@@ -36,9 +33,9 @@ impl State {
         self.actions = actions;
     }
 
-    fn act(&mut self, now: Instant, slot: Id, action: Action) {
+    fn act(&mut self, now: Instant, slot: SlotId, action: Action) {
         match action {
-            Action::Call { id, call, timeout } => self.call(now, slot, (id, call, timeout)),
+            Action::Call { id, call, timeout } => self.call(now, slot, id, call, timeout),
             Action::Grant { waiter, grant } => self.granted(now, slot, waiter, &grant),
             Action::Refuse { waiter, refusal } => self.refused(slot, waiter, refusal),
             Action::RenewAnswer { id, result } => self.leases.renewed(id, result),
@@ -49,28 +46,7 @@ impl State {
         }
     }
 
-    /// Starts a call. One that ends at once is answered in this same step, without a task or a timer.
-    fn call(&mut self, now: Instant, slot: Id, call: (CallId, Call, Duration)) {
-        let Some(entry) = self.slots.get(slot) else {
-            return;
-        };
-        let service = Rc::clone(&entry.service);
-        let call = call::make(self.clock.clone(), service, slot, call, now);
-        if let Poll::Ready(answered) = self.calls.start(call) {
-            self.answered(now, answered);
-        }
-    }
-
-    /// Takes the answer of a call.
-    pub(super) fn answered(&mut self, now: Instant, answered: Answered) {
-        answered.count(now);
-        let Answered {
-            slot, call, answer, ..
-        } = answered;
-        self.slots.push(slot, Event::Answer { call, answer });
-    }
-
-    fn changed(&mut self, now: Instant, slot: Id, lease: LeaseRef, change: LeaseChange) {
+    fn changed(&mut self, now: Instant, slot: SlotId, lease: LeaseRef, change: LeaseChange) {
         match (self.slots.holding(slot, lease), change) {
             (Some(Holding::Lease(id)), LeaseChange::Lost(reason)) => {
                 self.lost(now, id, (slot, lease), reason);
@@ -78,8 +54,8 @@ impl State {
             (Some(Holding::Lease(id)), LeaseChange::Renewed { .. } | LeaseChange::Uncertain) => {
                 self.publish(now, id);
             }
-            (Some(Holding::Taken(acquisition)), LeaseChange::Lost(reason)) => {
-                self.taken_was_lost(acquisition, (slot, lease), reason);
+            (Some(Holding::Taken(waiter)), LeaseChange::Lost(reason)) => {
+                self.taken_was_lost(waiter, (slot, lease), reason);
             }
             (Some(Holding::Taken(_)), LeaseChange::Renewed { .. } | LeaseChange::Uncertain)
             | (None, _) => {}
@@ -91,7 +67,7 @@ impl State {
         while let Some(due) = self.timers.take_due(now) {
             match due {
                 Due::Slot(id) => self.slots.tick(id),
-                Due::Taken(acquisition) => self.keep_taken(now, acquisition),
+                Due::Taken(waiter) => self.keep_taken(now, waiter),
                 Due::Switch(policy) => self.end_switch(now, &policy),
                 Due::Drain => self.end_leases(),
                 Due::Stop => self.stage = Stage::Stopped,
