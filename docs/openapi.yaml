@@ -406,6 +406,17 @@ components:
     OptionalBind:
       description: The lease ends with the process that connected the socket. On the Unix socket alone; 422 on TCP.
       enum: [process, null]
+    OptionalWait:
+      description: A stream may wait for any time, also `unlimited`.
+      anyOf: [{ $ref: "#/components/schemas/Duration" }, { enum: [unlimited, null] }]
+    OptionalNotice:
+      description: |
+        How long the key stays closed after `lost`, at least 100ms and at most until the last expiry that the owner
+        received. On a stream alone; 422 otherwise.
+      $ref: "#/components/schemas/OptionalDuration"
+    OptionalEvents:
+      description: With `last`, only `lost` or `released` follows the grant, and no comment. On a stream alone; 422 otherwise.
+      enum: [all, last, null]
 
     AcquireRequest:
       type: object
@@ -415,8 +426,8 @@ components:
           description: Time to live. Default `lease.ttl` of the policy, at least 100ms, at most `lease.maxTtl`.
           $ref: "#/components/schemas/OptionalDuration"
         wait:
-          description: How long to queue. Default `acquire.wait`, at most `acquire.maxWait`; `0s` is a try.
-          $ref: "#/components/schemas/OptionalDuration"
+          description: How long to queue. Default `acquire.wait`, at most `acquire.maxWait` without a stream; `0s` is a try.
+          $ref: "#/components/schemas/OptionalWait"
         owner:
           description: Default the sidecar's identity, which is the pod's name.
           $ref: "#/components/schemas/OptionalOwner"
@@ -429,6 +440,8 @@ components:
           description: The cap on the lease's whole life. Default and most `lease.maxHold`, if the policy has one.
           $ref: "#/components/schemas/OptionalDuration"
         bind: { $ref: "#/components/schemas/OptionalBind" }
+        notice: { $ref: "#/components/schemas/OptionalNotice" }
+        events: { $ref: "#/components/schemas/OptionalEvents" }
     AcquireSeveralRequest:
       type: object
       additionalProperties: false
@@ -441,12 +454,14 @@ components:
           uniqueItems: true
           items: { $ref: "#/components/schemas/Key" }
         ttl: { $ref: "#/components/schemas/OptionalDuration" }
-        wait: { $ref: "#/components/schemas/OptionalDuration" }
+        wait: { $ref: "#/components/schemas/OptionalWait" }
         owner: { $ref: "#/components/schemas/OptionalOwner" }
         mode: { $ref: "#/components/schemas/OptionalMode" }
         renew: { $ref: "#/components/schemas/OptionalRenewer" }
         maxHold: { $ref: "#/components/schemas/OptionalDuration" }
         bind: { $ref: "#/components/schemas/OptionalBind" }
+        notice: { $ref: "#/components/schemas/OptionalNotice" }
+        events: { $ref: "#/components/schemas/OptionalEvents" }
     RenewRequest:
       type: object
       additionalProperties: false

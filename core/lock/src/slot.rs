@@ -36,7 +36,7 @@
 //!     lease, also one that its owner renews, so that the owner learns of a loss at the backend in time.
 //! 12. **Promised expiry (law 13).** A lease never ends before the latest expiry that its owner received, unless the
 //!     backend answers that the hold is gone. If a lease ends without its owner's action (a drain, a lost sibling), its
-//!     hold stays reserved until that expiry, or for 100 ms if the owner is notified on a stream.
+//!     hold stays reserved until that expiry, or for its notice (100 ms by default) if the owner is notified on a stream.
 //! 13. **Unconfirmed holds.** After a failed renewal, a lost session, a new connection or a release that asks for the
 //!     backend's answer, the hold serves no further lease until the backend has confirmed it, because the server may have
 //!     lost it.

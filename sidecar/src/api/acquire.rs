@@ -66,6 +66,9 @@ pub(super) fn begin(
         .transpose()?;
     let mut options = body.options;
     options.attached = request.headers.accept.is_some_and(wants_stream);
+    if !options.attached {
+        body.stream.refuse()?;
+    }
     match (options.attached, RequestKey::of(request)?) {
         (false, None) => {
             let waiter = api.engine.begin(&policy, keys, options)?;
@@ -74,7 +77,11 @@ pub(super) fn begin(
         // The process is not watched, because the connection ends with it.
         (true, None) => {
             let waiter = api.engine.begin(&policy, keys, options)?;
-            Ok(Step::Stream(Box::new(Stream::Hold(waiter, caller))))
+            Ok(Step::Stream(Box::new(Stream::Hold(
+                waiter,
+                caller,
+                body.stream,
+            ))))
         }
         (false, Some(once)) => {
             let engine = api.engine.clone();

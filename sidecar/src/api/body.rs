@@ -20,10 +20,36 @@ pub struct Body {
     pub options: Options,
     /// `bind`: whether the lease ends with the caller's process.
     pub is_bound: bool,
+    /// `notice` and `events`.
+    pub stream: StreamOptions,
     /// `keys`.
     pub keys: Option<Vec<Key>>,
     /// `fencingToken`.
     pub fencing_token: Option<FencingToken>,
+}
+
+/// The fields that only an acquire with an event stream has.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct StreamOptions {
+    /// `notice`: how long the key stays closed after `lost`.
+    pub notice: Option<Duration>,
+    /// `events`: whether only the last event follows the grant.
+    pub is_quiet: bool,
+}
+
+impl StreamOptions {
+    /// Refuses them for a request without a stream, where they would have no effect.
+    pub(super) fn refuse(self) -> Result<(), BodyError> {
+        let field = match self {
+            Self {
+                notice: Some(_), ..
+            } => "notice",
+            Self { is_quiet: true, .. } => "events",
+            _ => return Ok(()),
+        };
+        let problem = "needs the header Accept: text/event-stream";
+        Err(BodyError::Invalid(field, problem.to_owned()))
+    }
 }
 
 /// The problem with a body.
@@ -87,6 +113,7 @@ impl Body {
         let options = &mut self.options;
         match field {
             "ttl" => options.ttl = Some(duration(value)?),
+            "wait" if value == "unlimited" => options.wait = Some(Duration::MAX),
             "wait" => options.wait = Some(duration(value)?),
             "maxHold" => options.max_hold = Some(duration(value)?),
             "owner" => options.owner = Some(Owner::try_new(text(value)?).map_err(refused)?),
@@ -103,6 +130,8 @@ impl Body {
                 )?);
             }
             "bind" => self.is_bound = word(value, &[("process", true)])?,
+            "notice" => self.stream.notice = Some(duration(value)?),
+            "events" => self.stream.is_quiet = word(value, &[("all", false), ("last", true)])?,
             "keys" => self.keys = Some(keys(value)?),
             "fencingToken" => self.fencing_token = Some(token(value)?),
             _ => unreachable!("each field of a verb is read here"),
@@ -126,6 +155,7 @@ fn example(field: &str) -> &'static str {
         "mode" => r#""shared""#,
         "renew" => r#""auto""#,
         "bind" => r#""process""#,
+        "events" => r#""last""#,
         "keys" => r#"["account/1","account/2"]"#,
         "fencingToken" => r#"{"fencingToken":42}"#,
         _ => r#""10s""#,

@@ -65,7 +65,7 @@ impl Verb {
     /// The fields that its body may have.
     pub fn fields(self) -> &'static [&'static str] {
         const ACQUIRE: &[&str] = &[
-            "keys", "ttl", "wait", "owner", "mode", "renew", "maxHold", "bind",
+            "keys", "ttl", "wait", "owner", "mode", "renew", "maxHold", "bind", "notice", "events",
         ];
         match self {
             Self::AcquireSeveral => ACQUIRE,

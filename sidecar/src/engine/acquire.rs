@@ -66,7 +66,10 @@ impl EngineState {
             .ttl
             .map_or(Ok(settings.ttl), |ttl| check_ttl(ttl, &service))?;
         let wait = options.wait.unwrap_or(settings.wait);
-        let wait = within("wait", wait, Duration::ZERO, settings.max_wait)?;
+        // The open connection limits the wait of a stream, and asking again would lose the place.
+        if !options.attached {
+            within("wait", wait, Duration::ZERO, settings.max_wait)?;
+        }
         let max_hold = match options.max_hold {
             Some(cap) => within("maxHold", cap, Ttl::MIN.as_duration(), settings.max_hold)?,
             None => settings.max_hold,

@@ -17,8 +17,8 @@ pub const MAX_KEYS: usize = 64;
 pub struct Options {
     /// Time to live; default `lease.ttl`, at least the backend's shortest, at most `lease.maxTtl`.
     pub ttl: Option<Duration>,
-    /// How long it may queue; default `acquire.wait`, at most `acquire.maxWait`. Zero is a try. The time is for all
-    /// keys together.
+    /// How long it may queue; default `acquire.wait`, at most `acquire.maxWait` unless it is `attached`. Zero is a try.
+    /// The time is for all keys together.
     pub wait: Option<Duration>,
     /// The owner's display name; default the sidecar's identity.
     pub owner: Option<Owner>,

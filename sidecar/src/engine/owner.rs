@@ -6,6 +6,7 @@ use std::{
     future::Future,
     rc::{Rc, Weak},
     task::{Context, Poll},
+    time::Duration,
 };
 
 use futures::{
@@ -78,6 +79,16 @@ impl Engine {
             state.slots.push(slot, Event::Orphaned { lease, since });
         }
         state.settle(now);
+    }
+
+    /// Notes how long the owner of a lease needs to stop after `lost`. Does nothing if the lease has ended.
+    pub fn extend_notice(&self, id: &LeaseId, notice: Duration) {
+        let state = &mut *self.state();
+        if let Ok(lease) = state.leases.get(id) {
+            state
+                .slots
+                .change(&lease.keys, |slot, lease| slot.extend_notice(lease, notice));
+        }
     }
 
     /// Releases a lease as soon as `gone` is ready, unless the lease ends before. Until then its owner counts as alive.

@@ -190,6 +190,42 @@ fn lost_is_the_last_event() {
     raw.ends();
 }
 
+#[test]
+fn a_quiet_stream_has_only_the_last_event_after_the_grant() {
+    let sidecar = Sidecar::start();
+    let ask = "{\"ttl\":\"1s\",\"maxHold\":\"1200ms\",\"events\":\"last\"}";
+    let mut raw = open(&sidecar, "/v1/locks/p/k", ask);
+    assert_eq!(event(&mut raw).0, "granted");
+    let (name, data) = event(&mut raw);
+    assert_eq!((&*name, &data["reason"]), ("lost", &json!("max_hold")));
+}
+
+#[test]
+fn only_a_stream_may_wait_without_limit_or_have_its_options() {
+    let sidecar = Sidecar::start();
+    for (field, value) in [
+        ("wait", "unlimited"),
+        ("wait", "2h"),
+        ("notice", "5s"),
+        ("events", "last"),
+    ] {
+        let mut ask = json!({ "wait": "1m" });
+        ask[field] = value.into();
+        let (key, ask) = (format!("p/{value}"), ask.to_string());
+        let path = format!("/v1/locks/{key}");
+        let refused = sidecar.call("POST", &path, &ask);
+        assert_eq!(
+            (refused.status, &refused.json()["field"]),
+            (422, &json!(field))
+        );
+        let holder = sidecar.acquire(&key, "");
+        let mut raw = open(&sidecar, &path, &ask);
+        assert_eq!(event(&mut raw).0, "queued");
+        release(&sidecar, &holder);
+        assert_eq!(event(&mut raw).0, "granted");
+    }
+}
+
 /// A stopped process keeps its connection, so only its renewals show that it works. It makes them as the recipes do.
 #[test]
 fn a_stream_with_manual_renewal_ends_when_its_owner_stops_renewing() {

@@ -203,7 +203,7 @@ impl Slot {
         }
         let is_believed = is_delayed
             || now < self.reserved_until
-            || self.leases.iter().any(|lease| !lease.is_attached());
+            || self.leases.iter().any(|lease| !lease.ends_promptly());
         if is_believed && matches!(self.phase, Phase::Holding(_)) {
             self.refuse_all(reason, actions);
             self.phase = Phase::Free { retry_at: None };

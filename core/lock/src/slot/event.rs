@@ -167,8 +167,8 @@ pub enum Event {
 pub enum Farewell {
     /// The owners have ended, or a second holder costs work only: release it at once, unless a lock delay applies.
     Release,
-    /// The owners keep running. Leases on a stream are reported `lost` and released. The others are left to expire at
-    /// the backend, because their owners rely on the expiry that they received.
+    /// The owners keep running. Leases on a stream are reported `lost` and released. The others, and those with a
+    /// longer notice, are left to expire at the backend, because their owners rely on the expiry that they received.
     Lapse,
 }
 

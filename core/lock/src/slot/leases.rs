@@ -10,7 +10,8 @@ use crate::{
     token::FencingToken,
 };
 
-/// How long the owner of a stream has to read that its lease is lost before the key is granted to another.
+/// How long the owner of a stream has to read that its lease is lost before the key is granted to another, unless it
+/// asks for longer.
 const NOTICE: Duration = Duration::from_millis(100);
 /// The idle limit of a lease that neither `maxHold` nor an idle limit of the policy ends.
 const DEFAULT_IDLE: Duration = Duration::from_mins(10);
@@ -31,6 +32,8 @@ pub(super) struct Lease {
     /// When the sidecar stops renewing it because its owner may have died; `None` while nothing suggests that.
     lapse: Option<Deadline>,
     is_attached: bool,
+    /// How long its owner needs to stop after a stream has reported the loss.
+    notice: Duration,
     /// Whether its owner's process is watched and runs.
     pub(super) is_bound: bool,
     last_sign: Instant,
@@ -71,6 +74,7 @@ impl Lease {
             own: (renew == Renew::Manual).then(|| Deadline::after(now, ttl)),
             lapse: None,
             is_attached,
+            notice: NOTICE,
             is_bound: false,
             last_sign: now,
             promised_until: now,
@@ -130,18 +134,22 @@ impl Lease {
     }
 
     /// When the key may be granted to another after the lease ended at `now` without its owner's action. An owner on a
-    /// stream is notified and has a moment to read it. Any other relies on the latest expiry that it received.
+    /// stream is notified and has its notice. Any other relies on the latest expiry that it received.
     pub(super) fn stands_until(&self, now: Instant) -> Instant {
         if self.is_attached {
-            self.promised_until.min(now.saturating_add(NOTICE))
+            self.promised_until.min(now.saturating_add(self.notice))
         } else {
             self.promised_until
         }
     }
 
-    /// Whether its owner has a stream that reports the end.
-    pub(super) fn is_attached(&self) -> bool {
-        self.is_attached
+    pub(super) fn extend_notice(&mut self, notice: Duration) {
+        self.notice = self.notice.max(notice);
+    }
+
+    /// Whether a stream reports the end, and its owner stops so soon that a sidecar that ends can wait for it.
+    pub(super) fn ends_promptly(&self) -> bool {
+        self.is_attached && self.notice == NOTICE
     }
 
     /// Why it has ended at `now`; `None` if it has not.

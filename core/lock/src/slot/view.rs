@@ -1,5 +1,7 @@
 //! The state of a slot as callers and streams see it.
 
+use std::time::Duration;
+
 use super::{Slot, SlotView, event::WaiterId, leases::Lease, phase::Phase};
 use crate::{
     lease::{LeaseRef, LeaseState, LeaseView, LossReason},
@@ -39,6 +41,14 @@ impl Slot {
     pub fn bind(&mut self, lease: LeaseRef) {
         if let Some(lease) = self.leases.get_mut(lease) {
             lease.is_bound = true;
+        }
+    }
+
+    /// Keeps the key closed for `notice` after a stream has reported the loss of this lease, but not beyond the latest expiry
+    /// that its owner received.
+    pub fn extend_notice(&mut self, lease: LeaseRef, notice: Duration) {
+        if let Some(lease) = self.leases.get_mut(lease) {
+            lease.extend_notice(notice);
         }
     }
 

@@ -53,6 +53,31 @@ fn an_owner_on_a_stream_has_a_moment_to_read_that_its_lease_is_lost() {
 }
 
 #[test]
+fn a_notice_keeps_the_key_closed_but_not_beyond_the_promised_expiry() {
+    let with_notice = |millis| {
+        let (mut story, lease) = Story::held(7);
+        story.slot.attach(story.now, lease, true);
+        story
+            .slot
+            .extend_notice(lease, Duration::from_millis(millis));
+        story
+    };
+    for (notice, closed) in [(0, 100), (2_000, 2_000), (60_000, 9_398)] {
+        let mut story = with_notice(notice);
+        story.after(500).on(Event::Drain(LossReason::PolicyRemoved));
+        story.after(closed - 1).on(Event::Tick).no_call();
+        story.after(1).on(Event::Tick);
+        assert!(matches!(
+            story.call().1,
+            Call::Release(_) | Call::Abandon(_)
+        ));
+    }
+    let mut story = with_notice(2_000);
+    story.on(Event::Shutdown(Farewell::Lapse)).no_call();
+    assert!(story.slot.is_idle(), "the hold expires at the backend");
+}
+
+#[test]
 fn a_sidecar_that_ends_leaves_its_holds_to_expire_unless_the_owners_have_ended() {
     let (mut story, _) = Story::held(7);
     story.on(Event::Shutdown(Farewell::Lapse)).no_call();
