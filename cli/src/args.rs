@@ -1,0 +1,73 @@
+//! The command line.
+
+use std::path::PathBuf;
+
+use clap::{Parser, Subcommand};
+use clap_complete::Shell;
+use pawl_lock::Key;
+
+use crate::{run::Run, show::Show};
+
+const EXIT_CODES: &str = "\
+Exit codes:
+  the command's own, or 128+n if signal n ended it
+  64   wrong usage, or the sidecar refuses the request
+  69   no sidecar, or no backend
+  75   the key is busy
+  76   the lock was lost, or the token is stale
+  126  the command cannot be executed
+  127  the command is not found";
+
+const EXAMPLES: &str = "\
+Examples:
+  pawl run migrate -- ./migrate up      wait for the key, then run
+  pawl run -n -E 0 report -- ./report   skip the run if the key is held
+  pawl run --standby leader -- ./work   run in one replica at a time";
+
+/// Runs commands under Pawl's distributed locks
+#[derive(Debug, Parser)]
+#[command(name = "pawl", version, after_help = EXIT_CODES)]
+pub(crate) struct Args {
+    #[command(subcommand)]
+    pub(crate) verb: Verb,
+}
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum Verb {
+    /// Run a command while holding a key, and end it before the lock is lost
+    #[command(after_help = format!("{EXAMPLES}\n\n{EXIT_CODES}"))]
+    Run(Run),
+    /// Show who holds a key
+    Who {
+        /// The key
+        #[arg(value_parser = Key::try_new)]
+        key: Key,
+        #[command(flatten)]
+        show: Show,
+    },
+    /// Show the leases and waiters of this sidecar
+    List {
+        #[command(flatten)]
+        show: Show,
+    },
+    /// Check that no newer fencing token was presented for a key; exit with 76 if one was
+    Fence {
+        /// The key
+        #[arg(value_parser = Key::try_new)]
+        key: Key,
+        /// The token, such as $PAWL_FENCING_TOKEN
+        token: u64,
+        #[command(flatten)]
+        show: Show,
+    },
+    /// Print the completions for a shell
+    Completions {
+        /// The shell
+        shell: Shell,
+    },
+    /// Write the man pages
+    Man {
+        /// An existing directory, such as /usr/local/share/man/man1
+        directory: PathBuf,
+    },
+}

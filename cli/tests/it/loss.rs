@@ -1,0 +1,183 @@
+//! The command never outlives its lock, and the lease follows the command.
+
+use rustix::process::{Pid, Signal, kill_process};
+
+use crate::support::{MEMORY, Process, Site, WORK, children, pid, redis, state, until};
+
+/// Notes TERM and goes on. It also locks a file, which the kernel unlocks when the last of its processes has ended.
+const STUBBORN: &str = "trap 'echo > term' TERM; exec 9> running; flock 9";
+
+/// Two sidecars on one Redis.
+struct Pair {
+    here: Site,
+    there: Site,
+    sidecar: Process,
+    redis: Process,
+    _other: Process,
+}
+
+impl Pair {
+    fn new() -> Self {
+        let (redis, backend) = redis();
+        let (here, there) = (Site::new(&backend), Site::new(&backend));
+        Self {
+            sidecar: here.sidecar(&[]),
+            _other: there.sidecar(&[]),
+            here,
+            there,
+            redis,
+        }
+    }
+
+    /// Queues a command that fails if a [`STUBBORN`] one still runs.
+    fn successor(&self) -> Process {
+        let line = format!("flock -n {} true", self.here.path("running").display());
+        let successor = self.there.run("k", &line);
+        successor.prints("waiting");
+        successor
+    }
+}
+
+fn guard(wrapper: &Process, command: Pid) -> Pid {
+    children(wrapper.id())
+        .into_iter()
+        .find(|child| *child != command)
+        .unwrap()
+}
+
+fn gets_term_and_is_killed_before_its_successor_starts(fault: impl FnOnce(&Pair)) {
+    let pair = Pair::new();
+    let (mut wrapper, _) = pair.here.hold("--ttl 2s k", STUBBORN);
+    let mut successor = pair.successor();
+    fault(&pair);
+    successor.exits(0);
+    wrapper.fails(76, "lost the lock");
+    assert!(pair.here.path("term").exists());
+}
+
+#[test]
+fn the_sidecar_is_killed() {
+    gets_term_and_is_killed_before_its_successor_starts(|pair| pair.sidecar.signal(Signal::KILL));
+}
+
+#[test]
+fn the_sidecar_hangs() {
+    gets_term_and_is_killed_before_its_successor_starts(|pair| pair.sidecar.signal(Signal::STOP));
+}
+
+#[test]
+fn the_sidecar_shuts_down() {
+    gets_term_and_is_killed_before_its_successor_starts(|pair| pair.sidecar.signal(Signal::TERM));
+}
+
+#[test]
+fn the_backend_hangs() {
+    gets_term_and_is_killed_before_its_successor_starts(|pair| {
+        pair.redis.signal(Signal::STOP);
+        pair.here.line("term");
+        pair.redis.signal(Signal::CONT);
+    });
+}
+
+#[test]
+fn max_hold_ends_the_command_in_time_even_if_the_ttl_is_longer() {
+    let site = Site::new(&format!(
+        "{MEMORY}, lease: {{ttl: 1s, maxTtl: 1m, maxHold: 2s}}"
+    ));
+    let _sidecar = site.sidecar(&[]);
+    let (mut wrapper, _) = site.hold("--ttl 1m k", STUBBORN);
+    site.run("k", "flock -n running true").exits(0);
+    wrapper.fails(76, "maxHold");
+    assert!(site.path("term").exists());
+}
+
+#[test]
+fn a_lock_that_the_backend_has_forgotten_is_kill_without_term() {
+    let pair = Pair::new();
+    let (mut wrapper, _) = pair.here.hold("--ttl 3s k", STUBBORN);
+    let policy = pair.here.read("policies/p.yaml");
+    let url = policy.split('\'').nth(1).unwrap();
+    Process::start(pair.here.command("redis-cli").args(["-u", url, "flushall"])).exits(0);
+    wrapper.exits(76);
+    assert!(!pair.here.path("term").exists());
+}
+
+#[test]
+fn a_command_runs_for_longer_than_the_ttl_of_a_policy_with_manual_renewal() {
+    let site = Site::new(&format!("{MEMORY}, lease: {{ttl: 2s, renew: Manual}}"));
+    let _sidecar = site.sidecar(&[]);
+    site.pawl("run k -- sleep 2.5").exits(0);
+}
+
+#[test]
+fn the_guard_keeps_the_deadline_of_a_stopped_wrapper() {
+    let pair = Pair::new();
+    let (mut wrapper, _) = pair.here.hold("--ttl 2s k", STUBBORN);
+    let mut successor = pair.successor();
+    wrapper.signal(Signal::STOP);
+    pair.sidecar.signal(Signal::KILL);
+    successor.exits(0);
+    wrapper.signal(Signal::CONT);
+    wrapper.exits(76);
+}
+
+#[test]
+fn the_wrapper_keeps_the_deadline_without_its_guard() {
+    let pair = Pair::new();
+    let (mut wrapper, command) = pair.here.hold("--ttl 2s k", STUBBORN);
+    let mut successor = pair.successor();
+    kill_process(guard(&wrapper, command), Signal::KILL).unwrap();
+    pair.sidecar.signal(Signal::KILL);
+    successor.exits(0);
+    wrapper.exits(76);
+}
+
+#[test]
+fn a_killed_wrapper_takes_the_group_with_it_and_frees_the_key() {
+    let (site, _sidecar) = Site::running();
+    let wrapper = site.run("--ttl 1m k", &format!("{STUBBORN}; ({WORK}) & wait"));
+    site.line("pid");
+    wrapper.signal(Signal::KILL);
+    site.run("-w 20 k", "flock -n running true").exits(0);
+}
+
+#[test]
+fn without_wrapper_and_guard_the_command_dies_and_its_children_keep_the_key() {
+    let (site, _sidecar) = Site::running();
+    let wrapper = site.run("--ttl 1s k", &format!("({WORK}) & wait"));
+    let command = pid(&site.line("pid"));
+    kill_process(guard(&wrapper, command), Signal::KILL).unwrap();
+    wrapper.signal(Signal::KILL);
+    until("the command dies", || state(command).is_none());
+    site.pawl("run -w 1.5 k -- true").exits(75);
+    site.touch("go");
+    site.pawl("run k -- true").exits(0);
+}
+
+#[test]
+fn a_grant_that_was_lost_during_a_pause_starts_no_command() {
+    let site = Site::new(&format!("{MEMORY}, lease: {{ttl: 2s, maxHold: 2s}}"));
+    let _sidecar = site.sidecar(&[]);
+    let _holder = site.hold("k", "trap '' TERM");
+    let mut paused = site.run("k", "echo > ran");
+    paused.prints("waiting");
+    paused.signal(Signal::STOP);
+    site.touch("go");
+    site.pawl("run k -- true").exits(0);
+    paused.signal(Signal::CONT);
+    paused.exits(76);
+    assert!(!site.path("ran").exists());
+}
+
+#[test]
+fn a_standby_starts_its_command_in_each_term() {
+    let (site, sidecar) = Site::running();
+    let (mut wrapper, first) = site.hold("--standby --connect 0 k", "");
+    drop(sidecar);
+    wrapper.prints("retrying");
+    assert_eq!(state(first), None);
+    let _sidecar = site.sidecar(&[]);
+    until("the second term", || pid(&site.line("pid")) != first);
+    site.touch("go");
+    wrapper.exits(0);
+}

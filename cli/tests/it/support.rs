@@ -1,0 +1,252 @@
+//! Processes in a temporary folder, which is their working directory.
+
+use std::{
+    fs::{self, File},
+    os::unix::process::{CommandExt, ExitStatusExt},
+    path::{Path, PathBuf},
+    process::{Child, Command, ExitStatus, Stdio},
+    thread,
+    time::Duration,
+};
+
+use rustix::{
+    process::{Pid, Signal, kill_process},
+    time::{ClockId, clock_gettime},
+};
+use serde_json::Value;
+use tempfile::{NamedTempFile, TempDir};
+
+pub(crate) const PAWL: &str = env!("CARGO_BIN_EXE_pawl");
+pub(crate) const MEMORY: &str = "backend: {memory: {}}";
+/// Longer than any step takes on a busy machine.
+const LONG: Duration = Duration::from_secs(30);
+
+/// A command that writes its id to `pid`, and runs until the file `go` exists or its folder is removed.
+pub(crate) const WORK: &str =
+    "echo $$ > pid; while [ -e pid ] && [ ! -e go ]; do sleep 0.02 || :; done";
+
+pub(crate) fn now() -> Duration {
+    clock_gettime(ClockId::Boottime).try_into().unwrap()
+}
+
+#[track_caller]
+pub(crate) fn eventually<T>(what: &str, mut found: impl FnMut() -> Option<T>) -> T {
+    let end = now() + LONG;
+    loop {
+        if let Some(found) = found() {
+            return found;
+        }
+        assert!(now() < end, "timed out: {what}");
+        thread::sleep(Duration::from_millis(5));
+    }
+}
+
+#[track_caller]
+pub(crate) fn until(what: &str, mut is_true: impl FnMut() -> bool) {
+    eventually(what, || is_true().then_some(()));
+}
+
+/// The letter of a process's state; `None` if it has ended.
+pub(crate) fn state(process: Pid) -> Option<char> {
+    let stat = fs::read_to_string(format!("/proc/{}/stat", process.as_raw_nonzero())).ok()?;
+    let letter = stat.rsplit_once(") ")?.1.chars().next();
+    letter.filter(|letter| !matches!(letter, 'Z' | 'X'))
+}
+
+/// The children of a process's main thread.
+pub(crate) fn children(process: Pid) -> Vec<Pid> {
+    let id = process.as_raw_nonzero();
+    let ids = fs::read_to_string(format!("/proc/{id}/task/{id}/children")).unwrap_or_default();
+    ids.split_whitespace().map(pid).collect()
+}
+
+pub(crate) fn pid(text: &str) -> Pid {
+    Pid::from_raw(text.trim().parse().unwrap()).unwrap()
+}
+
+/// A process that is killed at the end of its test.
+pub(crate) struct Process {
+    pub(crate) child: Child,
+    output: NamedTempFile,
+}
+
+impl Process {
+    pub(crate) fn start(command: &mut Command) -> Self {
+        let output = NamedTempFile::new().unwrap();
+        let file = || File::options().append(true).open(&output).unwrap();
+        let child = command.stdout(file()).stderr(file()).spawn();
+        let child = child.unwrap_or_else(|error| panic!("{command:?}: {error}; run `make needs`"));
+        Self { child, output }
+    }
+
+    pub(crate) fn id(&self) -> Pid {
+        Pid::from_child(&self.child)
+    }
+
+    pub(crate) fn signal(&self, signal: Signal) {
+        kill_process(self.id(), signal).unwrap();
+    }
+
+    /// Standard output and standard error so far.
+    pub(crate) fn output(&self) -> String {
+        fs::read_to_string(&self.output).unwrap()
+    }
+
+    #[track_caller]
+    pub(crate) fn prints(&self, text: &str) {
+        until(text, || self.output().contains(text));
+    }
+
+    #[track_caller]
+    pub(crate) fn status(&mut self) -> ExitStatus {
+        eventually("the process ends", || self.child.try_wait().unwrap())
+    }
+
+    /// Waits for the end, checks the exit code, and returns the output.
+    #[track_caller]
+    pub(crate) fn exits(&mut self, code: i32) -> String {
+        let status = self.status();
+        assert_eq!(
+            (status.code(), status.signal()),
+            (Some(code), None),
+            "{}",
+            self.output()
+        );
+        self.output()
+    }
+
+    /// Waits for the end, and checks the exit code and a part of the output.
+    #[track_caller]
+    pub(crate) fn fails(&mut self, code: i32, text: &str) {
+        let output = self.exits(code);
+        assert!(output.contains(text), "{text} is not in: {output}");
+    }
+}
+
+impl Drop for Process {
+    fn drop(&mut self) {
+        // An error means that it has ended already.
+        let _ = self.child.kill();
+        let _ = self.child.wait();
+    }
+}
+
+/// A folder with the policy `p`. Its sidecar listens on the socket `api` in it.
+pub(crate) struct Site(TempDir);
+
+impl Site {
+    pub(crate) fn new(spec: &str) -> Self {
+        let site = Self(tempfile::tempdir().unwrap());
+        fs::create_dir(site.path("policies")).unwrap();
+        let policy = format!(
+            "{{apiVersion: pawl.dev/v1alpha1, kind: LockPolicy, metadata: {{name: p}}, spec: {{{spec}}}}}"
+        );
+        fs::write(site.path("policies/p.yaml"), format!("---\n{policy}")).unwrap();
+        site
+    }
+
+    /// A site whose sidecar runs, with the backend `memory`.
+    pub(crate) fn running() -> (Self, Process) {
+        let site = Self::new(MEMORY);
+        let sidecar = site.sidecar(&[]);
+        (site, sidecar)
+    }
+
+    pub(crate) fn path(&self, name: &str) -> PathBuf {
+        self.0.path().join(name)
+    }
+
+    pub(crate) fn command(&self, program: impl AsRef<Path>) -> Command {
+        let mut command = Command::new(program.as_ref());
+        let path = std::env::var("PATH").unwrap();
+        let programs = Path::new(PAWL).parent().unwrap().display();
+        command
+            .env_clear()
+            .env("PATH", format!("{programs}:{path}"));
+        command.env("PAWL_SOCKET", self.path("api"));
+        command
+            .current_dir(&self.0)
+            .stdin(Stdio::null())
+            .process_group(0);
+        command
+    }
+
+    /// Starts the sidecar, and waits until it grants locks.
+    pub(crate) fn sidecar(&self, args: &[&str]) -> Process {
+        let sidecar = self.listening_sidecar(args);
+        sidecar.prints("the backend is ready");
+        sidecar
+    }
+
+    pub(crate) fn listening_sidecar(&self, args: &[&str]) -> Process {
+        let program = Path::new(PAWL).with_file_name("pawl-sidecar");
+        assert!(program.exists(), "run `cargo build -p pawl-sidecar` first");
+        let mut command = self.command(program);
+        command
+            .arg("--policies")
+            .arg(self.path("policies"))
+            .args(args);
+        command.args(["--listen", "127.0.0.1:0", "--admin", "127.0.0.1:0"]);
+        let sidecar = Process::start(&mut command);
+        sidecar.prints("lock API listening");
+        sidecar
+    }
+
+    /// Starts `pawl` with arguments that have no spaces.
+    pub(crate) fn pawl(&self, args: &str) -> Process {
+        Process::start(self.command(PAWL).args(args.split(' ')))
+    }
+
+    /// Starts `pawl run ARGS -c LINE`.
+    pub(crate) fn run(&self, args: &str, line: &str) -> Process {
+        Process::start(
+            self.command(PAWL)
+                .arg("run")
+                .args(args.split(' '))
+                .args(["-c", line]),
+        )
+    }
+
+    /// Starts `pawl run ARGS`, and waits until its command runs `before` and [`WORK`].
+    pub(crate) fn hold(&self, args: &str, before: &str) -> (Process, Pid) {
+        let wrapper = self.run(args, &format!("{before}\n{WORK}"));
+        (wrapper, pid(&self.line("pid")))
+    }
+
+    /// Waits until a file has a whole line, and returns its text.
+    #[track_caller]
+    pub(crate) fn line(&self, name: &str) -> String {
+        let read = || Some(self.read(name).strip_suffix('\n')?.to_owned());
+        eventually(name, read)
+    }
+
+    /// The text of a file; empty if it does not exist.
+    pub(crate) fn read(&self, name: &str) -> String {
+        fs::read_to_string(self.path(name)).unwrap_or_default()
+    }
+
+    pub(crate) fn touch(&self, name: &str) {
+        fs::write(self.path(name), "").unwrap();
+    }
+
+    /// The state of the key `k`.
+    pub(crate) fn who(&self) -> Value {
+        serde_json::from_str(&self.pawl("who k -o json").exits(0)).unwrap()
+    }
+}
+
+/// Starts a Redis, and returns the backend of a policy for it.
+pub(crate) fn redis() -> (Process, String) {
+    eventually("Redis finds a free port", || {
+        let port = rand::random_range(10_000..30_000).to_string();
+        let mut command = Command::new("redis-server");
+        let mut redis =
+            Process::start(command.args(["--bind", "127.0.0.1", "--save", "", "--port", &port]));
+        let is_ready = |redis: &Process| redis.output().contains("Ready to accept");
+        until("Redis starts", || {
+            is_ready(&redis) || redis.child.try_wait().unwrap().is_some()
+        });
+        let backend = format!("backend: {{redis: {{url: 'redis://127.0.0.1:{port}'}}}}");
+        is_ready(&redis).then_some((redis, backend))
+    })
+}
