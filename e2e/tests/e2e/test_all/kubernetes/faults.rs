@@ -251,6 +251,8 @@ async fn retry_after_is_honoured() {
         (Category::Unavailable, Outcome::NotApplied)
     );
     let asked = Instant::now();
+    // The watch of the hold may have sent a request before this answer arrived.
+    tokio::time::sleep(Duration::from_millis(900)).await;
     front.counts();
     while asked.elapsed() < Duration::from_millis(2_500) {
         let error = a.backend.acquire(&attempt(SHORT)).await.unwrap_err();

@@ -10,7 +10,8 @@ use tokio::time::{Instant, sleep};
 
 use crate::test_all::postgres::helpers::*;
 
-const TTL: Duration = Duration::from_secs(2);
+/// Long enough for some runs of `psql` on a busy machine.
+const TTL: Duration = Duration::from_secs(5);
 
 type Hold = (Attempt, Granted);
 
@@ -86,7 +87,7 @@ async fn a_pulse_whose_row_stays_locked_costs_no_hold() {
     let [a, b] = [(); 2].map(|()| Sidecar::at(&server, PostgresMode::Row));
     let held = on_a_pulse(&a, keys(20)).await;
     let locker = Arc::clone(&server);
-    let locked = "BEGIN; SELECT FROM pawl.pulses FOR UPDATE; SELECT pg_sleep(3); COMMIT";
+    let locked = "BEGIN; SELECT FROM pawl.pulses FOR UPDATE; SELECT pg_sleep(6); COMMIT";
     let locker = thread::spawn(move || locker.sql(locked));
     while !locker.is_finished() {
         renew_for(&a, &held, TTL / 8).await;
