@@ -136,7 +136,7 @@ mod tests {
             (VERSION, &*digest),
             (
                 1,
-                "ca72bcf190d2c13aa6cf8eb716ceb8058ec4daff42904f0bb4c59ba58159f445"
+                "fdeb337b7394be473458ab88626ed32c00eb412edbac08ecb91047dc6c0b6a7b"
             ),
             "the SQL changed. Before the first release, put the new digest here. After it, raise VERSION and the versions in the \
              SQL, and decide what becomes of existing schemas."

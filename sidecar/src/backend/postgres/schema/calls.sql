@@ -94,7 +94,7 @@ BEGIN
     v_is_abandoned := EXISTS (SELECT FROM "pawl".abandoned a WHERE a.hold = p_hold);
   END IF;
   IF v_now_us > p_not_after_us OR v_is_abandoned THEN
-    RETURN json_build_object('error', 'late', 'now_us', v_now_us);
+    RETURN json_build_object('error', 'late', 'now_us', v_now_us)::text;
   END IF;
 
   -- A hold that has ended by its pulse is taken only after that was stopped. The statement waits for a beat in flight, and no later
@@ -138,7 +138,8 @@ BEGIN
     END IF;
   END IF;
   IF v_token IS NOT NULL THEN
-    RETURN json_build_object('token', v_token, 'wanted', "pawl".wanted(v_lock.id, p_hold, p_shared, v_now), 'now_us', v_now_us);
+    RETURN json_build_object('token', v_token, 'now_us', v_now_us,
+                             'wanted', "pawl".wanted(v_lock.id, p_hold, p_shared, v_now))::text;
   END IF;
 
   -- The quiet time after a holder was lost, and after an epoch began.
@@ -174,7 +175,7 @@ BEGIN
       VALUES (v_lock.id, p_hold, v_token, p_owner, p_channel, v_now, v_expires_at);
     END IF;
     RETURN json_build_object('token', v_token, 'before', v_lock.token, 'now_us', v_now_us,
-                             'wanted', CASE WHEN v_has_waiters THEN "pawl".wanted(v_lock.id, p_hold, p_shared, v_now) END);
+                             'wanted', CASE WHEN v_has_waiters THEN "pawl".wanted(v_lock.id, p_hold, p_shared, v_now) END)::text;
   END IF;
 
   IF p_age_ms IS NOT NULL THEN
@@ -194,7 +195,7 @@ BEGIN
                             v_holder.expires_at - v_now, coalesce(v_holder.hold = v_lock.hold AND v_lock.may_idle, false)),
     'ahead', (SELECT count(*) FROM "pawl".waiters w
               WHERE w.lock_id = v_lock.id AND w.hold <> p_hold AND (w.since, w.hold) < (v_since, p_hold)),
-    'retry_ms', "pawl".milliseconds(v_until - v_now), 'now_us', v_now_us);
+    'retry_ms', "pawl".milliseconds(v_until - v_now), 'now_us', v_now_us)::text;
 END
 $$;
 
@@ -267,13 +268,17 @@ CREATE OR REPLACE FUNCTION "pawl".release_and_acquire(
   p_shared boolean, p_fifo boolean, p_age_ms bigint, p_keep_ms bigint, p_lock_delay_ms bigint, p_released uuid
 ) RETURNS text LANGUAGE plpgsql AS $$
 DECLARE
-  v_epoch CONSTANT "pawl".epochs := "pawl".enter_epoch(p_ttl_ms);
-  v_lock CONSTANT "pawl".locks := "pawl".lock_row(p_scope, p_key);
-  v_was_owner CONSTANT boolean := "pawl".let_go(v_lock.id, p_released);
-  v_answer CONSTANT text := "pawl".acquire_any(p_scope, p_key, p_hold, p_ttl_ms, p_idle, p_owner, p_channel, p_not_after_us,
-                                               p_shared, p_fifo, p_age_ms, p_keep_ms, p_lock_delay_ms);
+  v_id bigint;
+  v_was_owner boolean;
+  v_answer text;
 BEGIN
-  PERFORM "pawl".wake(v_lock.id, clock_timestamp());
+  -- The epoch comes before the key's row, as in acquire_any.
+  PERFORM "pawl".enter_epoch(p_ttl_ms);
+  v_id := ("pawl".lock_row(p_scope, p_key)).id;
+  v_was_owner := "pawl".let_go(v_id, p_released);
+  v_answer := "pawl".acquire_any(p_scope, p_key, p_hold, p_ttl_ms, p_idle, p_owner, p_channel, p_not_after_us,
+                                 p_shared, p_fifo, p_age_ms, p_keep_ms, p_lock_delay_ms);
+  PERFORM "pawl".wake(v_id, clock_timestamp());
   RETURN format('[%s,%s]', v_was_owner::text, v_answer);
 END
 $$;
@@ -315,14 +320,14 @@ BEGIN
     AND NOT p.is_stopped AND p.epoch = v_epoch.number AND p.expires_at > clock_timestamp();
   IF NOT FOUND THEN
     INSERT INTO "pawl".pulses (id, epoch, expires_at) VALUES (p_next, v_epoch.number, v_until) ON CONFLICT (id) DO NOTHING;
-    RETURN json_build_array(p_next, '[]'::json);
+    RETURN json_build_array(p_next, '[]'::json)::text;
   END IF;
   -- A subquery for each key with waiters, because the planner might otherwise read all keys.
   v_wanted := array_remove(ARRAY(
     SELECT (SELECT replace(l.hold::text, '-', '') FROM "pawl".locks l WHERE l.id = w.lock_id AND l.pulse = p_id)
     FROM "pawl".waiters w GROUP BY w.lock_id
   ), NULL);
-  RETURN json_build_array(p_id, CASE WHEN cardinality(v_wanted) <= 200 THEN v_wanted END);
+  RETURN json_build_array(p_id, CASE WHEN cardinality(v_wanted) <= 200 THEN v_wanted END)::text;
 END
 $$;
 
@@ -358,7 +363,7 @@ BEGIN
     v_now := clock_timestamp();
     IF r.shared THEN
       UPDATE "pawl".sharers s SET expires_at = greatest(s.expires_at, v_now + r.ttl), owner = r.owner
-      WHERE s.lock_id = r.id AND s.hold = r.hold AND s.expires_at > v_now RETURNING NULL, true INTO v_pulse, v_has_others;
+      WHERE s.lock_id = r.id AND s.hold = r.hold AND s.expires_at > v_now RETURNING NULL::bigint, true INTO v_pulse, v_has_others;
     ELSE
       UPDATE "pawl".locks l
       SET expires_at = greatest("pawl".ends_at(l.expires_at, l.pulse), v_now + r.ttl), owner = r.owner,
@@ -391,6 +396,6 @@ LANGUAGE plpgsql AS $$
 BEGIN
   INSERT INTO "pawl".fences AS f (scope, key, highest) VALUES (p_scope, p_key, p_token)
   ON CONFLICT (scope, key) DO UPDATE SET highest = greatest(f.highest, excluded.highest), used_on = excluded.used_on
-  RETURNING f.highest INTO highest;
+  RETURNING f.highest::text INTO highest;
 END
 $$;

@@ -48,7 +48,7 @@ $$;
 
 -- The oldest waiter that a hold blocks: [is_shared, age_ms].
 CREATE OR REPLACE FUNCTION "pawl".wanted(p_id bigint, p_hold uuid, p_shared boolean, p_now timestamptz) RETURNS json
-LANGUAGE plpgsql AS $$
+LANGUAGE plpgsql STABLE AS $$
 BEGIN
   RETURN (
     SELECT json_build_array(w.is_shared, "pawl".milliseconds(p_now - w.since)) FROM "pawl".waiters w

@@ -16,7 +16,7 @@ BEGIN
   IF v_epoch.allowed_ms < p_max_ttl_ms THEN
     v_epoch := "pawl".change_epoch(0, p_max_ttl_ms);
   END IF;
-  RETURN json_build_array("pawl".milliseconds(v_epoch.quiet_until - clock_timestamp()), "pawl".microseconds(v_made_at));
+  RETURN json_build_array("pawl".milliseconds(v_epoch.quiet_until - clock_timestamp()), "pawl".microseconds(v_made_at))::text;
 END
 $$;
 
@@ -32,7 +32,7 @@ BEGIN
                          ELSE pg_advisory_unlock(k.schema, k.key) END)
     FROM json_to_recordset(p_requests) x (key text, shared boolean, shown boolean),
       LATERAL (SELECT hashtext('"pawl"') AS schema, hashtext(p_scope || chr(10) || x.key) AS key) k
-  );
+  )::text;
 END
 $$;
 
@@ -46,7 +46,7 @@ BEGIN
   RETURN json_build_array(
     (SELECT count(DISTINCT w.channel) FROM "pawl".waiters w WHERE w.lock_id = v_id AND w.keep_until > v_now),
     ARRAY(SELECT "pawl".holder(h.owner, h.is_shared, h.token, v_now - h.since, h.expires_at - v_now, h.may_idle)
-          FROM "pawl".holds h WHERE h.id = v_id ORDER BY h.since, h.token));
+          FROM "pawl".holds h WHERE h.id = v_id ORDER BY h.since, h.token))::text;
 END
 $$;
 
@@ -98,7 +98,7 @@ BEGIN
   DELETE FROM "pawl".fences WHERE ctid = ANY (ARRAY(
     SELECT f.ctid FROM "pawl".fences f WHERE f.used_on < v_today - 30 LIMIT p_most FOR UPDATE SKIP LOCKED));
   GET DIAGNOSTICS v_rows = ROW_COUNT;
-  RETURN greatest(v_deleted, v_rows);
+  RETURN greatest(v_deleted, v_rows)::text;
 END
 $$;
 
