@@ -4,7 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use pawl_lock::{
     BackendError,
-    backend::{Outcome, RenewRequest, Renewed},
+    backend::{RenewRequest, Renewed},
 };
 
 use super::{
@@ -101,7 +101,7 @@ impl Server {
                 .min();
             let shortest = shortest.unwrap_or(Duration::ZERO);
             if !self.confirmation.wait(connection, shortest).await? {
-                return Err(unconfirmed(Outcome::Unknown));
+                return Err(unconfirmed());
             }
         }
         Ok(renewed)

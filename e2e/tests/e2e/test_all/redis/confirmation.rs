@@ -35,10 +35,9 @@ async fn an_unconfirmed_grant_is_refused(backend: &dyn Backend, servers: Pair<'_
     let error = backend.acquire(&request).await.unwrap_err();
     assert_eq!(
         (error.category(), error.outcome()),
-        (Category::Unavailable, Outcome::NotApplied),
+        (Category::Unavailable, Outcome::Unknown),
         "{error}"
     );
-    assert!(is_free(backend, &request).await);
     replica.resume();
     take_by(backend, &request).await;
     is_free_after_abandonment(backend, &request).await;
@@ -82,9 +81,8 @@ async fn replicas_confirm_grants_behind_sentinels() {
         until_held(&*backend, &request).await;
         set.fail_over();
     });
-    if error.outcome() == Outcome::Unknown {
-        is_free_after_abandonment(&*backend, &request).await;
-    }
+    assert_eq!(error.outcome(), Outcome::Unknown, "{error}");
+    is_free_after_abandonment(&*backend, &request).await;
     let new = set.second().url();
     let held = super::bench::backend(new).inspect(&request.key).await;
     assert!(held.unwrap().holders.is_empty(), "after {error}");

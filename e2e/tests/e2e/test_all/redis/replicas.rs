@@ -22,8 +22,8 @@ use tokio::{
 };
 
 use super::bench::{
-    attempt, backend, configured, fails, key, lives, release, renew, renewal, server, take,
-    take_in_the_end,
+    abandonment, attempt, backend, configured, fails, key, lives, release, renew, renewal, server,
+    take, take_in_the_end,
 };
 
 /// Starts a replica that reaches the primary through `port`, and waits until it is in sync.
@@ -110,9 +110,10 @@ async fn a_confirmed_grant_survives_a_failover() {
     ));
 }
 
-/// With `waitReplicas`, a grant that no replica confirms is taken back at once, and a renewal fails.
+/// With `waitReplicas`, a grant or a renewal that no replica confirms is unknown. No release is sent for the grant,
+/// because one that arrives late would end the hold of a retry.
 #[tokio::test]
-async fn an_unconfirmed_grant_is_taken_back() {
+async fn an_unconfirmed_grant_stays_until_it_is_repeated_or_abandoned() {
     let primary = server(&[]);
     let replica = replica_of(&primary, primary.port()).await;
     let mut config = waiting_for_one(&primary);
@@ -129,18 +130,19 @@ async fn an_unconfirmed_grant_is_taken_back() {
         (Category::Unavailable, Outcome::Unknown)
     );
     let mut hand_on = release(&hold, granted);
-    hand_on.next = Some(attempt());
+    let next = attempt();
+    hand_on.next = Some(next.clone());
     let error = a.release(&hand_on).await.unwrap_err();
     assert_eq!(error.category(), Category::Unavailable);
+    a.abandon(&abandonment(&next)).await.unwrap();
     assert!(a.inspect(&key()).await.unwrap().holders.is_empty());
     let again = attempt();
     let error = fails(&a, &again).await;
     assert_eq!(
         (error.category(), error.outcome()),
-        (Category::Unavailable, Outcome::NotApplied)
+        (Category::Unavailable, Outcome::Unknown)
     );
-    assert!(a.inspect(&key()).await.unwrap().holders.is_empty());
-    // The attempt can be repeated, because a grant that was taken back does not count as abandoned.
+    assert_eq!(a.inspect(&key()).await.unwrap().holders.len(), 1);
     replica.resume();
     let start = Instant::now();
     loop {
