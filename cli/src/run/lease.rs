@@ -99,6 +99,12 @@ impl<'a> Lease<'a> {
         self.refreshed = clock::now();
     }
 
+    /// Whether the sidecar answers a call about the lease within [`Lease::patience`].
+    pub(super) fn sidecar_answers(&self) -> bool {
+        let answer = self.sidecar.call("GET", &self.path(), "", self.patience());
+        matches!(answer, Ok(_) | Err(Failure::Lost(_)))
+    }
+
     /// Notes that another owner may hold the key already.
     pub(super) fn expire(&mut self) {
         self.deadline = Instant::default();

@@ -23,7 +23,7 @@ pub(super) enum Event {
         detail: String,
         has_notice: bool,
     },
-    /// The request was refused, or the connection has ended.
+    /// The request was refused, or the connection has ended without `lost`.
     Failed(Failure),
 }
 
@@ -40,13 +40,13 @@ impl<'a> Stream<'a> {
         sidecar: &'a Sidecar<'_>,
         socket: &'a Socket,
     ) -> Result<Self, Failure> {
-        let (mut reader, mut has_failed) = (None, false);
+        let (mut reader, mut has_ended) = (None, false);
         let events = iter::from_fn(move || {
-            if has_failed {
+            if has_ended {
                 return None;
             }
             let event = next(sidecar, socket, &mut reader);
-            has_failed = event.is_err();
+            has_ended = matches!(event, Ok(Event::Lost { .. }) | Err(_));
             Some(event.unwrap_or_else(Event::Failed))
         });
         let events = feed(scope, events)?;

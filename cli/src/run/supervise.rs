@@ -102,8 +102,13 @@ impl Supervisor<'_> {
                 }
                 self.terminate(&detail);
             }
-            // The backend keeps the key until the deadline, but a new sidecar cannot renew it.
-            Event::Failed(_) => self.terminate("the sidecar closed the connection"),
+            Event::Failed(_) => {
+                self.terminate("the sidecar closed the connection");
+                // A sidecar that runs releases the lease with the stream. Otherwise the backend keeps the key until the deadline.
+                if self.lease.sidecar_answers() {
+                    self.lease.expire();
+                }
+            }
             Event::Queued { .. } | Event::Granted(_) => {}
         }
     }

@@ -1,5 +1,13 @@
 //! The command never outlives its lock, and the lease follows the command.
 
+use std::{
+    io,
+    net::Shutdown,
+    os::unix::net::{UnixListener, UnixStream},
+    sync::mpsc,
+    thread,
+};
+
 use rustix::process::{Pid, Signal, kill_process};
 
 use crate::support::{MEMORY, Process, Site, WORK, children, pid, redis, state, until};
@@ -100,6 +108,35 @@ fn a_lock_that_the_backend_has_forgotten_is_kill_without_term() {
     Process::start(pair.here.command("redis-cli").args(["-u", url, "flushall"])).exits(0);
     wrapper.exits(76);
     assert!(!pair.here.path("term").exists());
+}
+
+#[test]
+fn a_stream_that_breaks_while_the_sidecar_runs_is_kill_at_once() {
+    let (site, _sidecar) = Site::running();
+    let (relay, api) = (site.path("relay"), site.path("api"));
+    let listener = UnixListener::bind(&relay).unwrap();
+    let (sender, connections) = mpsc::channel();
+    thread::spawn(move || {
+        for client in listener.incoming().flatten() {
+            let server = UnixStream::connect(&api).unwrap();
+            for (from, to) in [(&client, &server), (&server, &client)] {
+                let (from, to) = (from.try_clone().unwrap(), to.try_clone().unwrap());
+                thread::spawn(move || {
+                    (io::copy(&mut &from, &mut &to), to.shutdown(Shutdown::Both))
+                });
+            }
+            sender.send(client).unwrap();
+        }
+    });
+    let args = format!("--sidecar unix:{} --ttl 1m k", relay.display());
+    let (mut wrapper, _) = site.hold(&args, STUBBORN);
+    connections
+        .recv()
+        .unwrap()
+        .shutdown(Shutdown::Both)
+        .unwrap();
+    // The deadline is later than the patience of the test.
+    wrapper.fails(76, "closed the connection");
 }
 
 #[test]
