@@ -139,7 +139,10 @@ impl Supervisor<'_> {
     fn terminate(&mut self, reason: &str) {
         if self.loss.is_none() {
             self.loss = Some(reason.into());
-            self.group.signal(Signal::TERM);
+            // A command whose time is over gets only KILL, so that no handler of it runs.
+            if clock::now() < self.lease.kill_at() {
+                self.group.signal(Signal::TERM);
+            }
         }
     }
 
