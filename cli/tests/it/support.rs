@@ -157,7 +157,9 @@ impl Site {
     }
 
     pub(crate) fn command(&self, program: impl AsRef<Path>) -> Command {
-        let mut command = Command::new(program.as_ref());
+        // Tests that run in the background or under `nohup` would pass on ignored signals.
+        let mut command = Command::new("env");
+        command.arg("--default-signal").arg(program.as_ref());
         let path = std::env::var("PATH").unwrap();
         let programs = Path::new(PAWL).parent().unwrap().display();
         command
