@@ -12,8 +12,9 @@ use parking_lot::Mutex;
 use pawl_lock::{
     Backend, BackendToken, HoldId, Key, Namespace, Owner, PolicyName, Ttl,
     backend::{
-        AbandonRequest, Abandoned, Acquired, Attempt, BackendEvent, Busy, Events, Finding, Granted,
-        Inspection, Place, Profile, ReleaseRequest, Released, RenewRequest, Renewed,
+        AbandonRequest, Abandoned, Acquired, Attempt, BackendEvent, Busy, Category, Events,
+        Finding, Granted, Inspection, Place, Profile, ReleaseRequest, Released, RenewRequest,
+        Renewed,
     },
     lease::{Mode, Order},
     name::HoldIds,
@@ -299,7 +300,14 @@ impl Sidecar {
         };
         let start = tokio::time::Instant::now();
         let most = request.ttl.as_duration() + PATIENCE;
-        while answer("abandon", self.backend.abandon(&abandon)).await == Abandoned::Unsettled {
+        loop {
+            let answer = tokio::time::timeout(PATIENCE, self.backend.abandon(&abandon)).await;
+            match answer.expect("abandon is answered") {
+                Ok(Abandoned::Settled) => return,
+                Ok(Abandoned::Unsettled) => {}
+                // A slot asks again too, for example during an election.
+                Err(error) => assert_eq!(error.category(), Category::Unavailable, "{error}"),
+            }
             assert!(start.elapsed() < most, "an abandonment is never settled");
             tokio::time::sleep(Duration::from_millis(20)).await;
         }

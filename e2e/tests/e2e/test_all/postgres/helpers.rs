@@ -322,11 +322,14 @@ pub(crate) async fn lock_row(
     key: &Key,
 ) -> thread::JoinHandle<Vec<String>> {
     let locked = format!(
-        "BEGIN; SELECT 'locked' FROM pawl.locks WHERE key = '{key}' FOR UPDATE; SELECT pg_sleep(1); COMMIT"
+        "BEGIN; SELECT 'locked' FROM pawl.locks WHERE key = '{key}' FOR UPDATE; \
+         DO $$ BEGIN PERFORM pg_sleep(60); EXCEPTION WHEN query_canceled THEN NULL; END $$; SELECT pg_sleep(1); COMMIT"
     );
     let locker = Arc::clone(server);
     let locker = thread::spawn(move || locker.sql(&locked));
-    let is_locked = "SELECT count(*) FROM pg_stat_activity WHERE wait_event = 'PgSleep' AND query LIKE 'BEGIN%'";
+    // The second begins when the lock is seen, because a busy machine may need as long to start `psql`.
+    let is_locked = "SELECT count(pg_cancel_backend(pid)) FROM pg_stat_activity \
+                     WHERE wait_event = 'PgSleep' AND query LIKE 'BEGIN%'";
     while server.sql(is_locked) != ["1"] {
         sleep(Duration::from_millis(10)).await;
     }

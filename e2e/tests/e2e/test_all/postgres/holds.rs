@@ -180,7 +180,8 @@ async fn a_row_that_stays_locked_costs_no_other_hold() {
             ..attempt(&format!("{mode:?}/{name}"))
         };
         let sidecars = [(); 2].map(|()| Sidecar::with(at(url, mode)));
-        let locked = lasting("locked");
+        // It cannot be renewed while its row is locked, so it has a long ttl.
+        let locked = attempt(&format!("{mode:?}/{}/locked", url == &pooled));
         let granted = sidecars[0].take(&locked).await;
         let mut held = Vec::new();
         for n in 0..8 {
@@ -197,7 +198,12 @@ async fn a_row_that_stays_locked_costs_no_other_hold() {
         };
         let wants_locked = async {
             while !locker.is_finished() {
-                drop(sidecars[1].backend.acquire(&lasting("locked")).await);
+                let key = locked.key.clone();
+                let wanted = Attempt {
+                    key,
+                    ..lasting("wanted")
+                };
+                drop(sidecars[1].backend.acquire(&wanted).await);
                 sleep(Duration::from_millis(5)).await;
             }
         };

@@ -233,6 +233,18 @@ struct Load {
 }
 
 impl Load {
+    /// Waits for `more` grants.
+    async fn until_granted(&self, more: u64) {
+        let enough = self.granted.load(Ordering::Relaxed) + more;
+        for _ in 0..3000 {
+            if self.granted.load(Ordering::Relaxed) >= enough {
+                return;
+            }
+            sleep(Duration::from_millis(10)).await;
+        }
+        panic!("the users get no locks");
+    }
+
     /// Locks one key after another until the end. Each call must succeed, and each hold must be the only one.
     async fn run(self: Arc<Self>, backend: Arc<RedisCluster>) {
         let mut running = JoinSet::new();
@@ -280,13 +292,12 @@ async fn no_call_fails_while_a_node_is_added_and_another_removed() {
     let used = &set.primaries()[new];
     assert!(used.calls("evalsha") + used.calls("eval") > 10);
     let removed = set.remove(new, 1);
-    sleep(Duration::from_millis(300)).await;
+    // Each user has to learn of the move before the node ends.
+    load.until_granted(600).await;
     drop(removed);
-    let before = load.granted.load(Ordering::Relaxed);
-    sleep(Duration::from_millis(300)).await;
+    load.until_granted(100).await;
     load.is_over.store(true, Ordering::Relaxed);
     users.join_all().await;
-    assert!(load.granted.load(Ordering::Relaxed) > before + 10);
 }
 
 /// The documented rights suffice, and a missing one is named.
