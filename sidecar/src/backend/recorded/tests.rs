@@ -424,9 +424,12 @@ fn no_fault_makes_two_believers() {
 /// Each flaw shows in a world that was found by search.
 #[test]
 fn each_missing_safeguard_is_found() {
-    for (flaw, world) in Flaw::ALL {
-        assert!(play(world, flaw).is_err(), "{flaw:?} in world {world}");
-    }
+    let mut hidden = Flaw::ALL.to_vec();
+    hidden.retain(|(flaw, world)| play(*world, *flaw).is_ok());
+    assert!(
+        hidden.is_empty(),
+        "{hidden:?}: find new worlds with the test `search`"
+    );
 }
 
 #[test]

@@ -70,10 +70,10 @@ impl Flaw {
         (Self::TrustsWallClocks, 4),
         (Self::WritesAnyVersion, 1),
         (Self::ForgetsFloor, 1),
-        (Self::CountsFromBefore, 4),
+        (Self::CountsFromBefore, 16),
         (Self::DeletesAnyVersion, 46),
         (Self::StopsEarly, 3),
-        (Self::StopsAnyVersion, 139),
+        (Self::StopsAnyVersion, 1030),
         (Self::DropsFields, 1),
     ];
 }
