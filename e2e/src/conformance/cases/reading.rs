@@ -24,8 +24,10 @@ pub async fn inspect_shows_holders_and_waiters(bed: &Bed) {
         owner: owner(name),
         ..bed.attempt(&key, &a.profile())
     };
+    // Nearly the longest owner, in characters of three bytes.
+    let long = "锁".repeat(42);
     let holds = [
-        (&a, shared("one")),
+        (&a, shared(&long)),
         (&b, shared("with a blank, a | and a \"")),
     ];
     for (sidecar, hold) in &holds {
@@ -39,7 +41,7 @@ pub async fn inspect_shows_holders_and_waiters(bed: &Bed) {
     let mut seen = b.inspect(&key).await.holders;
     seen.sort_by(|x, y| x.owner.cmp(&y.owner));
     let owners: Vec<&str> = seen.iter().map(|holder| holder.owner.as_str()).collect();
-    assert_eq!(owners, ["one", "with a blank, a | and a \""]);
+    assert_eq!(owners, ["with a blank, a | and a \"", &long]);
     for holder in &seen {
         assert_eq!(holder.mode, Mode::Shared);
         assert!(

@@ -152,6 +152,19 @@ async fn a_hold_that_is_gone_is_lost_at_its_next_renewal() {
     }
 }
 
+/// The renewal before a confirmed release reads the row, because a beat alone does not notice this change.
+#[tokio::test]
+async fn a_confirmation_does_not_rely_on_the_pulse() {
+    let server = PostgresServer::start(PostgresOptions::default());
+    let a = Sidecar::at(&server, PostgresMode::Row);
+    let held = on_a_pulse(&a, keys(1)).await;
+    server.sql("UPDATE pawl.locks SET hold = NULL");
+    let mut confirming = renewal(&held[0].0, held[0].1);
+    confirming.is_confirming = true;
+    let renewed = pawl_lock::Backend::renew(&*a.backend, &confirming).await;
+    assert_eq!(renewed.unwrap(), Renewed::NotOwner);
+}
+
 const HOLD: &str = "00000000-0000-0000-0000-00000000000";
 
 fn renewal_sql(from: &str, to: u32) -> String {
