@@ -100,9 +100,19 @@ async fn a_compaction_of_what_the_watch_has_not_read_costs_no_wake_up_and_no_hol
 
     // Its first sweep would notice that the network does not answer, and another connection has another watch.
     sleep(Duration::from_secs(6)).await;
-    b.forget_events();
-    proxy.set(Fault::HoldAnswers);
-    until_a_watch_is_behind(&server).await;
+    let start = Instant::now();
+    loop {
+        // A connection is given up 9 s after its last answer, and its watch ends with it. So each round begins with an answer.
+        let _ = b.renew(&kept, kept_grant).await;
+        b.forget_events();
+        proxy.set(Fault::HoldAnswers);
+        if a_watch_falls_behind(&server, Duration::from_secs(8)).await {
+            break;
+        }
+        assert!(start.elapsed() < PATIENCE * 2, "no watch is ever behind");
+        proxy.set(Fault::None);
+        b.refused(&next).await;
+    }
     a.let_go(&hold, granted).await;
     server.compact().await;
     proxy.set(Fault::None);
@@ -112,8 +122,8 @@ async fn a_compaction_of_what_the_watch_has_not_read_costs_no_wake_up_and_no_hol
     assert!(matches!(renewed, Renewed::Extended { .. }), "{renewed:?}");
 }
 
-/// Writes a record that is watched until the server cannot send all of it.
-async fn until_a_watch_is_behind(server: &EtcdServer) {
+/// Writes a record that is watched until the server cannot send all of it. False if that does not happen within `limit`.
+async fn a_watch_falls_behind(server: &EtcdServer, limit: Duration) -> bool {
     let key = BASE64_STANDARD.encode("pawl/lock/=faults|kept");
     let answer = server.call("kv/range", &json!({"key": key})).await;
     let value = answer["kvs"][0]["value"].as_str().unwrap().to_owned();
@@ -127,10 +137,13 @@ async fn until_a_watch_is_behind(server: &EtcdServer) {
         .await
         == 0
     {
-        assert!(start.elapsed() < PATIENCE * 2, "no watch is ever behind");
+        if start.elapsed() > limit {
+            return false;
+        }
         let puts = stream::iter(0..200).map(|_| server.call("kv/put", &put));
         puts.buffer_unordered(20).collect::<Vec<_>>().await;
     }
+    true
 }
 
 /// The leader dies while others wait: they are woken by the release after it. Then a holder dies together with the
