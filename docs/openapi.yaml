@@ -169,6 +169,59 @@ paths:
         "4XX": { $ref: "#/components/responses/Refused" }
         "5XX": { $ref: "#/components/responses/Refused" }
 
+  /v1/once/{policy}/{key}:
+    parameters:
+      - $ref: "#/components/parameters/policy"
+      - $ref: "#/components/parameters/key"
+    post:
+      operationId: once
+      tags: [locks]
+      summary: Acquire a key, unless its run is done
+      description: |
+        As an acquire, also as a stream. Release the lease with `done=true` when the run has succeeded. Later callers, and
+        those that wait, then get 409 for the time `keep`.
+      parameters:
+        - $ref: "#/components/parameters/idempotencyKey"
+      requestBody:
+        required: false
+        content:
+          application/json:
+            schema:
+              $ref: "#/components/schemas/OnceRequest"
+      responses:
+        "200":
+          description: The run is yours.
+          content:
+            application/json:
+              schema:
+                $ref: "#/components/schemas/Grant"
+            text/event-stream:
+              schema:
+                $ref: "#/components/schemas/EventStream"
+          links:
+            look:
+              operationId: lease
+              parameters: { leaseId: "$response.body#/leaseId" }
+            renew:
+              operationId: renew
+              parameters: { leaseId: "$response.body#/leaseId" }
+            release:
+              operationId: release
+              parameters: { leaseId: "$response.body#/leaseId" }
+        "400": { $ref: "#/components/responses/BadRequest" }
+        "401": { $ref: "#/components/responses/Unauthorized" }
+        "403": { $ref: "#/components/responses/Forbidden" }
+        "404": { $ref: "#/components/responses/NoPolicy" }
+        "409": { $ref: "#/components/responses/Done" }
+        "410": { $ref: "#/components/responses/Gone" }
+        "415": { $ref: "#/components/responses/MediaType" }
+        "422": { $ref: "#/components/responses/Unprocessable" }
+        "423": { $ref: "#/components/responses/Locked" }
+        "429": { $ref: "#/components/responses/TooMany" }
+        "503": { $ref: "#/components/responses/Unavailable" }
+        "4XX": { $ref: "#/components/responses/Refused" }
+        "5XX": { $ref: "#/components/responses/Refused" }
+
   /v1/leases/{leaseId}:
     parameters:
       - $ref: "#/components/parameters/leaseId"
@@ -199,6 +252,12 @@ paths:
         - name: confirm
           in: query
           description: Ask the backend whether the lock was held until now, and wait for its answer.
+          schema:
+            type: boolean
+            default: false
+        - name: done
+          in: query
+          description: Mark the run of a lease from `/v1/once` as done. 204 means that the backend has the mark.
           schema:
             type: boolean
             default: false
@@ -414,6 +473,11 @@ components:
         How long the key stays closed after `lost`, at least 100ms and at most until the last expiry that the owner
         received. On a stream alone; 422 otherwise.
       $ref: "#/components/schemas/OptionalDuration"
+    OptionalMinHold:
+      description: |
+        How long after the grant the key stays closed, even after a release. Default `lease.minHold`, at most `lease.maxTtl`.
+        It raises a shorter ttl. In exclusive mode alone; 422 otherwise.
+      $ref: "#/components/schemas/OptionalDuration"
     OptionalEvents:
       description: With `last`, only `lost` or `released` follows the grant, and no comment. On a stream alone; 422 otherwise.
       enum: [all, last, null]
@@ -439,6 +503,7 @@ components:
         maxHold:
           description: The cap on the lease's whole life. Default and most `lease.maxHold`, if the policy has one.
           $ref: "#/components/schemas/OptionalDuration"
+        minHold: { $ref: "#/components/schemas/OptionalMinHold" }
         bind: { $ref: "#/components/schemas/OptionalBind" }
         notice: { $ref: "#/components/schemas/OptionalNotice" }
         events: { $ref: "#/components/schemas/OptionalEvents" }
@@ -459,6 +524,24 @@ components:
         mode: { $ref: "#/components/schemas/OptionalMode" }
         renew: { $ref: "#/components/schemas/OptionalRenewer" }
         maxHold: { $ref: "#/components/schemas/OptionalDuration" }
+        minHold: { $ref: "#/components/schemas/OptionalMinHold" }
+        bind: { $ref: "#/components/schemas/OptionalBind" }
+        notice: { $ref: "#/components/schemas/OptionalNotice" }
+        events: { $ref: "#/components/schemas/OptionalEvents" }
+    OnceRequest:
+      type: object
+      additionalProperties: false
+      properties:
+        keep:
+          description: How long the mark counts. Default 24h, from 1s to 720h.
+          $ref: "#/components/schemas/OptionalDuration"
+        ttl: { $ref: "#/components/schemas/OptionalDuration" }
+        wait: { $ref: "#/components/schemas/OptionalWait" }
+        owner: { $ref: "#/components/schemas/OptionalOwner" }
+        mode: { enum: [exclusive, null] }
+        renew: { $ref: "#/components/schemas/OptionalRenewer" }
+        maxHold: { $ref: "#/components/schemas/OptionalDuration" }
+        minHold: { $ref: "#/components/schemas/OptionalMinHold" }
         bind: { $ref: "#/components/schemas/OptionalBind" }
         notice: { $ref: "#/components/schemas/OptionalNotice" }
         events: { $ref: "#/components/schemas/OptionalEvents" }
@@ -660,6 +743,12 @@ components:
         field: { type: string }
         key: { $ref: "#/components/schemas/Key" }
         highest: { $ref: "#/components/schemas/FencingToken" }
+        done:
+          type: object
+          required: [fencingToken, agoMs]
+          properties:
+            fencingToken: { $ref: "#/components/schemas/FencingToken" }
+            agoMs: { $ref: "#/components/schemas/Millis" }
         limit: { type: integer, minimum: 0 }
         policies: { type: array, items: { $ref: "#/components/schemas/PolicyName" } }
     Code:
@@ -679,6 +768,7 @@ components:
         - method_not_allowed
         - request_timeout
         - stale_token
+        - already_done
         - lease_lost
         - lease_released
         - body_too_large
@@ -733,6 +823,9 @@ components:
       content: { application/problem+json: { schema: { $ref: "#/components/schemas/Problem" } } }
     Stale:
       description: "`stale_token`, with `highest`"
+      content: { application/problem+json: { schema: { $ref: "#/components/schemas/Problem" } } }
+    Done:
+      description: "`already_done`, with `done`"
       content: { application/problem+json: { schema: { $ref: "#/components/schemas/Problem" } } }
     Gone:
       description: "`lease_lost` or `lease_released`, with `reason`. Of an acquire: a replay whose lease is over."

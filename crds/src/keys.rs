@@ -36,6 +36,10 @@ pub struct Keys {
     /// with 429. 1 to 100000. Default 10000.
     #[schemars(range(min = 1, max = 100_000))]
     pub max_waiters: u32,
+    /// Maximum number of marks of finished runs that one sidecar has written and that still count; above it `once` is
+    /// refused with 429. 1 to 100000. Default 10000.
+    #[schemars(range(min = 1, max = 100_000))]
+    pub max_marks: u32,
 }
 
 impl Default for Keys {
@@ -45,6 +49,7 @@ impl Default for Keys {
             allow: vec!["**".to_owned()],
             max_held: 10_000,
             max_waiters: 10_000,
+            max_marks: 10_000,
         }
     }
 }

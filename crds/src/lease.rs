@@ -38,6 +38,10 @@ pub struct Lease {
     /// ttl to 24h. Absent: no limit.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub max_hold: Option<ApiDuration>,
+    /// Time after the grant of an exclusive lease for which its key stays closed, even after a release. It raises a
+    /// shorter ttl. At most maxTtl. Absent: none.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub min_hold: Option<ApiDuration>,
     /// Pause before a key is granted again after its holder was lost (not after a release), so that writes of the lost
     /// holder that are still in flight can arrive first. 0s to 10m. Default 0s: none.
     pub lock_delay: ApiDuration,
@@ -59,6 +63,7 @@ impl Default for Lease {
             max_ttl: ApiDuration::from_secs(300),
             renew: Renew::Auto,
             max_hold: None,
+            min_hold: None,
             lock_delay: ApiDuration::ZERO,
             retain: ApiDuration::from_secs(1),
             idle: None,
@@ -83,6 +88,11 @@ pub(crate) fn rules() -> Vec<Rule> {
             "maxHold",
             !has("maxHold") | not_shorter("maxHold", "ttl"),
             "must not be shorter than lease.ttl",
+        ),
+        Rule::new(
+            "minHold",
+            !has("minHold") | not_longer("minHold", "maxTtl"),
+            "must not be longer than lease.maxTtl",
         ),
         Rule::new(
             "idle",

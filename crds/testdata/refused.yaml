@@ -163,6 +163,7 @@
 - {name: maxTtl with too many digits, base: memory, set: {spec.lease.maxTtl: 3600001ms}, field: spec.lease.maxTtl, message: at most 5 digits, by: schema}
 - {name: maxTtl above the most, base: memory, set: {spec.lease.maxTtl: 1h1ms}, field: spec.lease.maxTtl, message: must be between 100ms and 1h, by: rule}
 - {name: maxHold below the ttl, base: memory, set: {spec.lease.maxHold: 9s}, field: spec.lease.maxHold, message: must not be shorter than lease.ttl, by: rule}
+- {name: minHold above maxTtl, base: memory, set: {spec.lease.minHold: 6m}, field: spec.lease.minHold, message: must not be longer than lease.maxTtl, by: rule}
 - {name: maxHold above a day, base: memory, set: {spec.lease.maxHold: 25h}, field: spec.lease.maxHold, message: must be between 100ms and 24h, by: rule}
 - {name: long lockDelay, base: memory, set: {spec.lease.lockDelay: 11m}, field: spec.lease.lockDelay, message: must be between 0s and 10m, by: rule}
 - {name: long retain, base: memory, set: {spec.lease.retain: 61s}, field: spec.lease.retain, message: must be between 0s and 1m, by: rule}

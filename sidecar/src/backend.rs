@@ -54,6 +54,14 @@ macro_rules! forward_calls {
             Box::pin(self.fence(key, token))
         }
 
+        fn mark<'a>(
+            &'a self,
+            key: &'a pawl_lock::Key,
+            new: Option<pawl_lock::backend::NewMark>,
+        ) -> pawl_lock::backend::BackendFuture<'a, Option<pawl_lock::backend::Mark>> {
+            Box::pin(self.mark(key, new))
+        }
+
         fn check(&self) -> pawl_lock::backend::BackendFuture<'_, Vec<pawl_lock::backend::Finding>> {
             Box::pin(self.check())
         }

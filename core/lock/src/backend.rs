@@ -74,6 +74,12 @@ pub trait Backend: Send + Sync + 'static {
     /// in one atomic step that all sidecars of the scope share.
     fn fence<'a>(&'a self, key: &'a Key, token: FencingToken) -> BackendFuture<'a, FenceVerdict>;
 
+    /// Answers the mark of a key, if it has one whose time has not passed. The answer reflects every mark that was answered before.
+    ///
+    /// With `new`, it first writes that mark, in one atomic step with the check that [`NewMark::hold`] still holds the key. So the
+    /// next holder sees the mark, or the mark is never written. No other call reads or changes marks.
+    fn mark<'a>(&'a self, key: &'a Key, new: Option<NewMark>) -> BackendFuture<'a, Option<Mark>>;
+
     /// Checks the server and its configuration. Returns what is unsafe there, or an error if the server cannot be
     /// reached. Called at start, after a reconnect and periodically. While a fatal finding persists, `acquire` fails
     /// with [`Category::Unsafe`].
@@ -255,6 +261,9 @@ pub struct ReleaseRequest {
     /// An attempt to make in the same step, after the release, for the next local waiter. It is used where that waiter
     /// must not overtake a remote one.
     pub next: Option<Attempt>,
+    /// How long the key stays closed, for the rest of a `minHold`. Other calls see a holder for that time, which no call renews and
+    /// no lock delay follows. It is zero for a shared hold, and if there is a `next`.
+    pub rest: Duration,
 }
 
 /// The answer to a release.
@@ -307,6 +316,26 @@ pub enum FenceVerdict {
         /// The largest token presented so far.
         highest: FencingToken,
     },
+}
+
+/// Asks for a [`Mark`] to be written.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct NewMark {
+    /// The exclusive hold under which the run took place.
+    pub hold: HoldId,
+    /// The token of the run.
+    pub token: FencingToken,
+    /// How long the mark counts.
+    pub keep: Duration,
+}
+
+/// The note that the run which a key names is done.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Mark {
+    /// The token of the run.
+    pub token: FencingToken,
+    /// How long ago it was written. For display only.
+    pub age: Duration,
 }
 
 /// A property of the server or its configuration that its users must know of.

@@ -53,8 +53,21 @@ pub struct Record {
     pub token: u64,
     /// The holders, then the waiters in the order of the queue.
     pub claims: Vec<Claim>,
+    /// The mark of the last run that is done.
+    #[serde(default, skip_serializing_if = "form::is_default")]
+    done: Option<Done>,
     #[serde(flatten)]
     unknown: Map<String, Value>,
+}
+
+/// A [`Mark`](crate::backend::Mark). Its times are milliseconds since 1970 by the writer's clock, because it outlives the processes
+/// that could observe it.
+#[derive(Clone, Copy, PartialEq, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Done {
+    token: u64,
+    since_ms: i64,
+    until_ms: i64,
 }
 
 /// An attempt that holds the key or waits for it.
@@ -103,6 +116,10 @@ pub struct Claim {
     /// The pulse that extends it.
     #[serde(default, skip_serializing_if = "form::is_default")]
     pub pulse: Option<Anchor>,
+    /// The end of its `minHold` in milliseconds since 1970, if it was released before. The wall clock counts here, because a process that
+    /// tries once cannot observe how long ago that was.
+    #[serde(default, skip_serializing_if = "form::is_default")]
+    pub rests_until_ms: Option<i64>,
     #[serde(flatten)]
     unknown: Map<String, Value>,
 }
@@ -165,6 +182,7 @@ impl Default for Record {
             written_ms: 0,
             token: 0,
             claims: Vec::new(),
+            done: None,
             unknown: Map::new(),
         }
     }
@@ -181,6 +199,11 @@ impl Record {
     /// The parts that are observed: each claim, by its last write.
     pub fn parts(&self) -> impl Iterator<Item = (HoldId, u64)> {
         self.claims.iter().map(|claim| (claim.id, claim.revision))
+    }
+
+    /// Whether it has a mark that counts at `wall`, in milliseconds since 1970.
+    pub fn is_marked(&self, wall: i64) -> bool {
+        self.done.is_some_and(|done| wall < done.until_ms)
     }
 
     /// The claim of an attempt.
@@ -203,6 +226,7 @@ impl Claim {
             is_given: false,
             may_idle: request.may_idle,
             pulse: None,
+            rests_until_ms: None,
             unknown: Map::new(),
         }
     }

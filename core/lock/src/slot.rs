@@ -44,6 +44,8 @@
 //! 14. **Released means free.** A release may still be on its way to the backend, so a try-lock that is refused looks a second
 //!     time after 10 ms. If the hold in its way may be idle, it waits in the queue for 50 ms, and the other sidecar releases
 //!     the hold as for any waiter.
+//! 15. **Sealed holds.** After [`Slot::seal`] a hold serves no further lease and is not retained. Its release leaves the key closed
+//!     at the backend for the rest of the lease's `minHold`, so that this also holds after the process has ended.
 //!
 //! [`Deadline`]: crate::Deadline
 //! [`HoldId`]: crate::HoldId

@@ -21,6 +21,7 @@ spec:
     maxTtl: 10m
     renew: Manual
     maxHold: 12h
+    minHold: 1s
     lockDelay: 1s500ms
     retain: 0s
     idle: 5m
@@ -38,6 +39,7 @@ spec:
     allow: ["account/*", "orders/**", "nightly-*"]
     maxHeld: 500
     maxWaiters: 100000
+    maxMarks: 500
   sidecar:
     auth: Token
     resources:

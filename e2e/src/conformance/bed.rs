@@ -279,6 +279,7 @@ impl Sidecar {
         next: Option<Attempt>,
     ) -> Released {
         let release = ReleaseRequest {
+            rest: Duration::ZERO,
             key: request.key.clone(),
             hold: request.hold,
             mode: request.mode,
@@ -365,7 +366,7 @@ impl Events for Recorder {
 }
 
 /// Expects an answer in time that is not an error.
-async fn answer<T>(call: &str, future: pawl_lock::backend::BackendFuture<'_, T>) -> T {
+pub(crate) async fn answer<T>(call: &str, future: pawl_lock::backend::BackendFuture<'_, T>) -> T {
     let answered = tokio::time::timeout(PATIENCE, future).await;
     answered
         .unwrap_or_else(|_| panic!("{call} was not answered"))

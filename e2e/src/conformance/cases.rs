@@ -6,6 +6,7 @@ pub mod exclusion;
 pub mod expiry;
 pub mod faults;
 pub mod hammer;
+pub mod jobs;
 pub mod late;
 pub mod queue;
 pub mod reading;

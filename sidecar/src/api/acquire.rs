@@ -1,4 +1,4 @@
-//! `POST /v1/locks/{policy}/{key}` and `POST /v1/locks/{policy}`: acquire one key, or several, all or none.
+//! `POST /v1/locks/…` and `POST /v1/once/…`: acquire one key, or several, all or none.
 
 use std::rc::Rc;
 

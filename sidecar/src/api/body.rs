@@ -16,7 +16,7 @@ use crate::engine::Options;
 /// The fields of all verbs. A body has only those of its own verb.
 #[derive(PartialEq, Eq, Debug, Default)]
 pub struct Body {
-    /// `ttl`, `wait`, `owner`, `mode`, `renew` and `maxHold`.
+    /// `ttl`, `wait`, `owner`, `mode`, `renew`, `maxHold`, `minHold` and `keep`.
     pub options: Options,
     /// `bind`: whether the lease ends with the caller's process.
     pub is_bound: bool,
@@ -116,6 +116,8 @@ impl Body {
             "wait" if value == "unlimited" => options.wait = Some(Duration::MAX),
             "wait" => options.wait = Some(duration(value)?),
             "maxHold" => options.max_hold = Some(duration(value)?),
+            "minHold" => options.min_hold = Some(duration(value)?),
+            "keep" => options.keep = Some(duration(value)?),
             "owner" => options.owner = Some(Owner::try_new(text(value)?).map_err(refused)?),
             "mode" => {
                 options.mode = word(
@@ -152,7 +154,8 @@ fn example(field: &str) -> &'static str {
         "wait" => r#""5s""#,
         "maxHold" => r#""1m""#,
         "owner" => r#""orders-7""#,
-        "mode" => r#""shared""#,
+        "keep" => r#""24h""#,
+        "mode" => r#""exclusive""#,
         "renew" => r#""auto""#,
         "bind" => r#""process""#,
         "events" => r#""last""#,

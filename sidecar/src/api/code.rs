@@ -70,6 +70,8 @@ codes! {
     RequestTimeout = REQUEST_TIMEOUT "request_timeout" "The request took too long to arrive",
     /// A fence saw a larger token.
     StaleToken = CONFLICT "stale_token" "A newer fencing token was seen",
+    /// The run has a mark.
+    AlreadyDone = CONFLICT "already_done" "This run is done",
     /// The lease ended without a release.
     LeaseLost = GONE "lease_lost" "The lease was lost",
     /// The lease was released before.

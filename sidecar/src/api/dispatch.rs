@@ -7,13 +7,14 @@ use super::{
     body::Body,
     error::ApiError,
     idempotency::RequestKey,
-    lease, lock,
+    lease::{self, How},
+    lock,
     request::Request,
     route::{self, Route, Verb},
     step::Step,
     trace::Trace,
 };
-use crate::transport::Socket;
+use crate::{engine::DEFAULT_KEEP, transport::Socket};
 
 /// Calls the verb of a request, which answers at once or leaves a step that waits.
 pub(super) fn begin(api: &Rc<Api>, request: &Request<'_>, socket: &Socket) -> (Step, Trace) {
@@ -34,7 +35,7 @@ fn call(
     socket: &Socket,
 ) -> Result<Step, ApiError> {
     let verb = route.verb.ok_or_else(|| ApiError::Method(route.allow()))?;
-    let confirm = confirm(request.query, verb)?;
+    let how = how(request.query, verb)?;
     // A verb with fields reports their faults after those of the token and the key.
     let body = match Body::parse(request.headers.content_type, &request.body, verb) {
         Err(error) if verb.fields().is_empty() => return Err(error.into()),
@@ -49,23 +50,27 @@ fn call(
             let (policy, key) = (policy()?, (verb == Verb::Acquire).then(key).transpose()?);
             acquire::begin(api, policy, key, body?, request, socket)
         }
+        Verb::Once => {
+            let (policy, key, mut body) = (policy()?, key()?, body?);
+            body.options.keep.get_or_insert(DEFAULT_KEEP);
+            acquire::begin(api, policy, Some(key), body, request, socket)
+        }
         Verb::Inspect => Ok(lock::inspect(api, policy()?, key()?)),
         Verb::Overview => Ok(lock::overview(api, &*policy()?)),
         Verb::Fence => lock::fence(api, policy()?, key()?, body?),
         Verb::Show => lease::show(api, &lease()?).map(Step::Done),
         Verb::Renew => lease::renew(api, lease()?, body?.options.ttl, once()?),
-        Verb::Release => lease::release(api, once()?, lease()?, confirm),
+        Verb::Release => lease::release(api, once()?, lease()?, how),
         Verb::Events => lease::events(api, &lease()?),
     }
 }
 
-/// Reads the query. Only a release has one: `?confirm=true`.
-fn confirm(query: &str, verb: Verb) -> Result<bool, ApiError> {
+/// Reads the query. Only a release has one.
+fn how(query: &str, verb: Verb) -> Result<How, ApiError> {
     match (query, verb) {
-        ("", _) | ("confirm=false", Verb::Release) => Ok(false),
-        ("confirm=true", Verb::Release) => Ok(true),
-        (_, Verb::Release) => Err(ApiError::Parameter(
-            "the only query parameter of a release is confirm, true or false",
+        ("", _) => Ok(How::default()),
+        (_, Verb::Release) => How::parse(query).ok_or(ApiError::Parameter(
+            "the query parameters of a release are confirm and done, each true or false",
         )),
         _ => Err(ApiError::Parameter("this call has no query parameters")),
     }

@@ -11,7 +11,7 @@ use super::{
     stream::Stream,
     view,
 };
-use crate::engine::LeaseId;
+use crate::engine::{EngineError, LeaseId};
 
 /// `GET`: the state of a lease and the time that is left.
 pub(super) fn show(api: &Api, id: &LeaseId) -> Verdict {
@@ -40,30 +40,69 @@ pub(super) fn renew(
     delivery::once(api, &once, work, Step::Run, |api, id, _| show(api, &id))
 }
 
-/// `DELETE`: releases a lease.
+/// The query of a release.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct How {
+    confirm: Option<bool>,
+    done: Option<bool>,
+}
+
+impl How {
+    pub(super) fn parse(query: &str) -> Option<Self> {
+        let mut how = Self::default();
+        for parameter in query.split('&') {
+            let (field, value) = match parameter.split_once('=')? {
+                ("confirm", value) => (&mut how.confirm, value),
+                ("done", value) => (&mut how.done, value),
+                _ => return None,
+            };
+            if field.replace(value.parse().ok()?).is_some() {
+                return None;
+            }
+        }
+        Some(how)
+    }
+}
+
+/// `DELETE`: releases a lease. A mark also confirms that it was held until now.
 pub(super) fn release(
     api: &Rc<Api>,
     once: Option<RequestKey<'_>>,
     id: LeaseId,
-    confirm: bool,
+    how: How,
 ) -> Result<Step, ApiError> {
-    let Some(once) = once else {
+    let (confirm, is_done) = (how.confirm == Some(true), how.done == Some(true));
+    if once.is_none() && !is_done {
         let Some(sent) = api.engine.end(&id, confirm)? else {
             return Ok(Step::Done(Response::no_content()));
         };
-        return Ok(Step::Run(Box::pin(async move {
-            sent.await?;
-            Ok(Response::no_content())
-        })));
-    };
+        return Ok(no_content_after(sent));
+    }
     let engine = api.engine.clone();
+    let release = async move {
+        if is_done {
+            engine.finish(&id).await
+        } else {
+            engine.release(&id, confirm).await
+        }
+    };
+    let Some(once) = once else {
+        return Ok(no_content_after(release));
+    };
     let work = |_| async move {
-        engine.release(&id, confirm).await?;
+        release.await?;
         Ok((id, None))
     };
     delivery::once(api, &once, work, Step::Run, |_, _, _| {
         Ok(Response::no_content())
     })
+}
+
+fn no_content_after(work: impl Future<Output = Result<(), EngineError>> + 'static) -> Step {
+    Step::Run(Box::pin(async move {
+        work.await?;
+        Ok(Response::no_content())
+    }))
 }
 
 /// `GET …/events`: the changes of a lease as a stream.

@@ -15,6 +15,8 @@ pub enum Verb {
     Acquire,
     /// Acquire the keys of the body.
     AcquireSeveral,
+    /// Acquire the key of the path, unless its run is done.
+    Once,
     /// Show the holders of a key.
     Inspect,
     /// Show the leases, holds and waiters of a policy.
@@ -65,11 +67,13 @@ impl Verb {
     /// The fields that its body may have.
     pub fn fields(self) -> &'static [&'static str] {
         const ACQUIRE: &[&str] = &[
-            "keys", "ttl", "wait", "owner", "mode", "renew", "maxHold", "bind", "notice", "events",
+            "keys", "ttl", "wait", "owner", "mode", "renew", "maxHold", "minHold", "bind",
+            "notice", "events", "keep",
         ];
         match self {
-            Self::AcquireSeveral => ACQUIRE,
-            Self::Acquire => &ACQUIRE[1..],
+            Self::AcquireSeveral => &ACQUIRE[..ACQUIRE.len() - 1],
+            Self::Acquire => &ACQUIRE[1..ACQUIRE.len() - 1],
+            Self::Once => &ACQUIRE[1..],
             Self::Renew => &["ttl"],
             Self::Fence => &["fencingToken"],
             Self::Inspect | Self::Overview | Self::Show | Self::Release | Self::Events => &[],
@@ -81,7 +85,7 @@ impl<'a> Route<'a> {
     /// The route of a path; nothing for an unknown path.
     pub fn parse(method: &str, path: &'a str) -> Option<Self> {
         use Verb::{
-            Acquire, AcquireSeveral, Events, Fence, Inspect, Overview, Release, Renew, Show,
+            Acquire, AcquireSeveral, Events, Fence, Inspect, Once, Overview, Release, Renew, Show,
         };
         let mut segments = path.strip_prefix("/v1/")?.splitn(3, '/');
         let (kind, name, rest) = (segments.next()?, segments.next()?, segments.next());
@@ -94,6 +98,7 @@ impl<'a> Route<'a> {
                 "/v1/locks/{policy}/{key}",
                 &[("GET", Inspect), ("POST", Acquire)],
             ),
+            ("once", Some(_)) => ("/v1/once/{policy}/{key}", &[("POST", Once)]),
             ("fences", Some(_)) => ("/v1/fences/{policy}/{key}", &[("POST", Fence)]),
             ("leases", None) => (
                 "/v1/leases/{leaseId}",

@@ -4,7 +4,7 @@
 //! * **Exclusion** is limited to one process: class `Local`.
 //! * **Tokens** are never below the milliseconds since 1970, as the boot clock has counted them since the store was created. So they
 //!   increase across a restart of the process, unless the wall clock was set back in between.
-//! * **Bounds:** the record of a free key is deleted at once. The policy limits the others, and [`MAX_FENCES`] the fenced keys: a new
+//! * **Bounds:** the record of a free key without a mark is deleted at once. The policy limits the others, and [`MAX_FENCES`] the fenced keys: a new
 //!   one is refused above it, because dropping an old one would let a stale token pass.
 
 use std::{
@@ -155,7 +155,8 @@ impl Store for Local {
         state.fences += usize::from(is_new_fence);
         state.versions += 1;
         let version = state.versions;
-        if let Some(unused) = put.lock.filter(|lock| lock.claims.is_empty()) {
+        let free = put.lock.filter(|lock| lock.claims.is_empty());
+        if let Some(unused) = free.filter(|lock| !lock.is_marked(self.wall())) {
             state.floor = state.floor.max(unused.token);
             state.remove(put.name);
         } else {

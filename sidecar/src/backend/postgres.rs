@@ -39,7 +39,7 @@ use pawl_lock::{
     Backend, BackendError, FencingToken, Key, Ttl,
     backend::{
         AbandonRequest, Abandoned, Acquired, Attempt, Category, Events, FenceVerdict, Finding,
-        Inspection, Profile, ReleaseRequest, Released, RenewRequest, Renewed,
+        Inspection, Mark, NewMark, Profile, ReleaseRequest, Released, RenewRequest, Renewed,
     },
 };
 use tokio::sync::Notify;
@@ -150,6 +150,12 @@ impl Postgres {
     async fn fence(&self, key: &Key, token: FencingToken) -> Result<FenceVerdict, BackendError> {
         let link = &self.holds(key).link;
         let asked = link.ask(|connection| async move { connection.fence(key, token).await });
+        Ok(asked.await?.answer)
+    }
+
+    async fn mark(&self, key: &Key, new: Option<NewMark>) -> Result<Option<Mark>, BackendError> {
+        let link = &self.holds(key).link;
+        let asked = link.ask(|connection| async move { connection.mark(key, new).await });
         Ok(asked.await?.answer)
     }
 

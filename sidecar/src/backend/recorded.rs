@@ -11,7 +11,12 @@
 //! * A hold is renewed by the [pulse](pawl_lock::record::pulse) of this process from its second third on. One that nobody renews any
 //!   more is released here, because the pulse would extend it for as long as the process lives.
 
-use std::{collections::HashMap, pin::Pin, sync::Arc, time::Duration};
+use std::{
+    collections::HashMap,
+    pin::Pin,
+    sync::{Arc, Once},
+    time::Duration,
+};
 
 use futures::future::try_join_all;
 use parking_lot::Mutex;
@@ -21,12 +26,12 @@ use pawl_lock::{
     Backend, BackendError, FencingToken, HoldId, Instant, Key, Ttl,
     backend::{
         AbandonRequest, Abandoned, Acquired, Attempt, Category, Events, FenceVerdict, Finding,
-        Inspection, Outcome, Profile, ReleaseRequest, Released,
+        Inspection, Mark, NewMark, Outcome, Profile, ReleaseRequest, Released,
     },
     record::{Draft, Fence, Form as _, Need, NoRoom, Unreadable, Version},
 };
 use tokio::{
-    sync::{Semaphore, SemaphorePermit},
+    sync::{Notify, Semaphore, SemaphorePermit},
     time::{sleep, timeout},
 };
 
@@ -64,6 +69,8 @@ pub struct Recorded<S> {
     beating: Mutex<HashMap<Duration, Arc<tokio::sync::Mutex<()>>>>,
     /// When the next sweep is due; locked during one. It outlasts [`Backend::disconnect`], or a sidecar that rarely locks would never sweep.
     next_sweep: tokio::sync::Mutex<Option<tokio::time::Instant>>,
+    sweep_now: Notify,
+    first_mark: Once,
 }
 
 impl<S: Store> Recorded<S> {
@@ -75,6 +82,8 @@ impl<S: Store> Recorded<S> {
             calls: Semaphore::new(S::MAX_CALLS),
             beating: Mutex::default(),
             next_sweep: tokio::sync::Mutex::default(),
+            sweep_now: Notify::new(),
+            first_mark: Once::new(),
         }
     }
 
@@ -271,7 +280,11 @@ impl<S: Store> Recorded<S> {
         }
         let mut was_owner = false;
         let changed = self.change(&request.key, |draft| {
-            was_owner = draft.release(request.hold);
+            was_owner = if request.rest.is_zero() {
+                draft.release(request.hold)
+            } else {
+                draft.rest(request.hold, request.rest)
+            };
             let next = request.next.as_ref();
             let next = next.map(|next| draft.acquire(next)).transpose()?;
             if draft.is_changed {
@@ -363,6 +376,13 @@ impl<S: Store> Recorded<S> {
             Outcome::NotApplied,
             message,
         ))
+    }
+
+    async fn mark(&self, key: &Key, new: Option<NewMark>) -> Result<Option<Mark>, BackendError> {
+        self.store.admit().await?;
+        // Each run leaves a record, and the sidecar of a job may end before its first sweep is due.
+        self.first_mark.call_once(|| self.sweep_now.notify_one());
+        Ok(self.change(key, |draft| Ok(draft.mark(new))).await?.0)
     }
 
     async fn check(&self) -> Result<Vec<Finding>, BackendError> {

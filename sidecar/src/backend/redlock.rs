@@ -29,7 +29,8 @@ use pawl_lock::{
     Backend, BackendError, FencingToken, Key, Ttl,
     backend::{
         AbandonRequest, Abandoned, Acquired, Attempt, BackendEvent, Busy, Events, FenceVerdict,
-        Finding, Inspection, Profile, ReleaseRequest, Released, RenewRequest, Renewed,
+        Finding, Inspection, Mark, NewMark, Profile, ReleaseRequest, Released, RenewRequest,
+        Renewed,
     },
     quorum::Quorum,
 };
@@ -130,6 +131,11 @@ impl Redlock {
     async fn fence(&self, key: &Key, token: FencingToken) -> Result<FenceVerdict, BackendError> {
         self.nodes.reconnected().await;
         reading::fence(&self.nodes, key, token).await
+    }
+
+    async fn mark(&self, key: &Key, new: Option<NewMark>) -> Result<Option<Mark>, BackendError> {
+        self.nodes.reconnected().await;
+        reading::mark(&self.nodes, key, new).await
     }
 
     async fn check(&self) -> Result<Vec<Finding>, BackendError> {

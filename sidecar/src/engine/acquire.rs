@@ -1,15 +1,16 @@
 //! Acquires: from the request to the slot, and to the refusal or the caller's leaving. [`super::grant`] has the rest.
 
-use std::{rc::Rc, task::Waker, time::Duration};
+use std::{rc::Rc, task::Waker};
 
 use pawl_lock::{
-    Instant, Ttl,
+    Instant,
     slot::{Event, Refusal, WaiterId},
 };
 
 use super::{
     Engine, EngineError, Keys, LeaseInfo, Limit, Options, Policy, SlotId, WaiterHandle,
-    options::{check_ttl, within},
+    handle::Stage,
+    options::Times,
     service::Service,
     state::EngineState,
     waiters::{Progress, Several, Waiter},
@@ -29,12 +30,30 @@ impl Engine {
         keys: impl Into<Keys>,
         options: Options,
     ) -> Result<WaiterHandle, EngineError> {
-        let now = self.clock().now();
-        let mut state = self.state();
-        let service = state.serving(policy)?;
-        let begun = state.begin(now, Rc::clone(&service), keys.into(), options);
-        let id = begun.inspect_err(|error| service.metrics.refused(error.category()))?;
-        Ok(WaiterHandle::new(self.clone(), id))
+        let service = self.state().serving(policy)?;
+        let begun = options
+            .times(&service)
+            .and_then(|times| match (keys.into(), options.keep) {
+                (Keys::One(key), Some(keep)) => self.begin_once(policy, key, options, times, keep),
+                (keys, _) => self.enter(&service, keys, options, times),
+            });
+        begun.inspect_err(|error| service.metrics.refused(error.category()))
+    }
+
+    /// Queues an acquire whose options were checked.
+    pub(super) fn enter(
+        &self,
+        service: &Rc<Service>,
+        keys: Keys,
+        options: Options,
+        times: Times,
+    ) -> Result<WaiterHandle, EngineError> {
+        let (now, service) = (self.clock().now(), Rc::clone(service));
+        let id = self.state().begin(now, service, keys, options, times)?;
+        Ok(WaiterHandle::new(
+            self.clone(),
+            Stage::Queued(id, times.min_hold),
+        ))
     }
 
     /// [`Engine::begin`], awaited. Cancel safe: dropping it gives up the place, or releases a grant that raced.
@@ -60,20 +79,9 @@ impl EngineState {
         service: Rc<Service>,
         keys: Keys,
         options: Options,
+        times: Times,
     ) -> Result<WaiterId, EngineError> {
         let settings = service.settings();
-        let ttl = options
-            .ttl
-            .map_or(Ok(settings.ttl), |ttl| check_ttl(ttl, &service))?;
-        let wait = options.wait.unwrap_or(settings.wait);
-        // The open connection limits the wait of a stream, and asking again would lose the place.
-        if !options.attached {
-            within("wait", wait, Duration::ZERO, settings.max_wait)?;
-        }
-        let max_hold = match options.max_hold {
-            Some(cap) => within("maxHold", cap, Ttl::MIN.as_duration(), settings.max_hold)?,
-            None => settings.max_hold,
-        };
         let (key, rest) = keys.in_reverse()?;
         for key in std::iter::once(&key).chain(&rest) {
             settings.admit(key)?;
@@ -93,10 +101,10 @@ impl EngineState {
             mode: options.mode,
             renew: options.renew.unwrap_or(settings.renew),
             attached: options.attached,
-            ttl,
+            ttl: times.ttl,
             started: now,
-            wait_until: now.saturating_add(wait),
-            max_hold,
+            wait_until: now.saturating_add(times.wait),
+            max_hold: times.max_hold,
             at,
             queued_as,
             queued: None,

@@ -13,13 +13,15 @@ pub(super) enum End {
     Released,
     /// Released, and the backend has said so.
     Confirmed,
+    /// Released, and the backend has its mark.
+    Done,
 }
 
 impl From<End> for EngineError {
     fn from(end: End) -> Self {
         match end {
             End::Lost(reason) => Self::Lost { reason },
-            End::Released | End::Confirmed => Self::Released,
+            End::Released | End::Confirmed | End::Done => Self::Released,
         }
     }
 }
@@ -55,7 +57,7 @@ impl Ended {
     pub(super) fn add(&mut self, now: Instant, id: LeaseId, end: End) {
         let (queue, bound) = match end {
             End::Lost(_) => (&mut self.lost, LOST),
-            End::Released | End::Confirmed => (&mut self.released, RELEASED),
+            End::Released | End::Confirmed | End::Done => (&mut self.released, RELEASED),
         };
         queue.push_back((now, id));
         self.known.insert(id, end);
@@ -76,10 +78,10 @@ impl Ended {
         self.add(now, id, end);
     }
 
-    /// Whether the backend has said that the lease is released; otherwise the error of a call on it.
-    pub(super) fn confirmed(&self, id: &LeaseId) -> Result<(), EngineError> {
+    /// Whether the lease has ended in this way; otherwise the error of a call on it.
+    pub(super) fn check(&self, id: &LeaseId, end: End) -> Result<(), EngineError> {
         match self.known.get(id) {
-            Some(End::Confirmed) => Ok(()),
+            Some(known) if *known == end => Ok(()),
             _ => Err(self.error(id)),
         }
     }

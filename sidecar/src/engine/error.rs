@@ -2,7 +2,10 @@
 
 use std::{sync::Arc, time::Duration};
 
-use pawl_lock::{BackendError, Key, LossReason, PolicyName, backend::Holder};
+use pawl_lock::{
+    BackendError, Key, LossReason, PolicyName,
+    backend::{Holder, Mark},
+};
 
 /// Why a call of the engine failed.
 #[derive(Clone, Debug, thiserror::Error)]
@@ -66,6 +69,17 @@ pub enum EngineError {
         /// When a retry makes sense at the latest, if known.
         retry_after: Option<Duration>,
     },
+    /// The run that the key names is done.
+    #[error("the run {key} is done; use another key for another run")]
+    Done {
+        /// The key.
+        key: Key,
+        /// Its mark.
+        mark: Mark,
+    },
+    /// Only the lease of a run can be marked as done.
+    #[error("done=true needs a lease from /v1/once; release this one without it")]
+    NotOnce,
     /// A limit is reached.
     #[error("{}: at most {most}", limit.as_str())]
     Limit {
@@ -155,6 +169,9 @@ pub enum FieldProblem {
     /// A key is named twice.
     #[error("names a key twice")]
     Duplicate,
+    /// Shared holders can neither mark a run nor keep a key closed.
+    #[error("must be exclusive for once, and with minHold")]
+    Shared,
     /// A fencing token is larger than those of all grants.
     #[error("is larger than every token that can have been granted")]
     NeverGranted,
@@ -167,6 +184,8 @@ pub enum Limit {
     MaxHeld,
     /// `keys.maxWaiters` of the policy.
     MaxWaiters,
+    /// `keys.maxMarks` of the policy.
+    MaxMarks,
     /// The sidecar's own bound on keys over all policies.
     Keys,
     /// The sidecar's own bound on leases over all policies.
@@ -183,6 +202,7 @@ impl Limit {
         match self {
             Self::MaxHeld => "max_held",
             Self::MaxWaiters => "max_waiters",
+            Self::MaxMarks => "max_marks",
             Self::Keys => "keys",
             Self::Leases => "leases",
             Self::Waiters => "waiters",
@@ -209,6 +229,7 @@ impl EngineError {
             Self::UnknownPolicy { .. } | Self::AmbiguousPolicy { .. } => "unknown_policy",
             Self::PolicyRefused { .. } => "refused",
             Self::Held { .. } => "held",
+            Self::Done { .. } => "done",
             Self::Limit { .. } => "limit",
             Self::Backend { .. } | Self::LostWhileAcquiring { .. } => "backend",
             Self::PolicyDraining { .. } | Self::Draining => "draining",

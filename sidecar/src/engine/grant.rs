@@ -2,7 +2,7 @@
 
 use std::{rc::Rc, time::Duration};
 
-use pawl_lock::{Instant, Key, LossReason, lease::Grant, slot::WaiterId};
+use pawl_lock::{HoldId, Instant, Key, LossReason, lease::Grant, slot::WaiterId};
 
 use super::{
     EngineError, LeaseId, LeaseInfo, SlotId,
@@ -90,6 +90,7 @@ impl EngineState {
             is_bound: false,
             renewals: None,
             changes: None,
+            mark: None,
         };
         let waited = now.saturating_since(waiter.started);
         let outcome = self.add_lease(now, lease, waited);
@@ -115,8 +116,17 @@ impl EngineState {
         Ok(granted)
     }
 
-    /// A grant as it is when its caller takes it, which may be late. An error if its lease has ended by then.
-    pub(super) fn hand_over(&mut self, now: Instant, granted: LeaseInfo) -> Outcome {
+    /// A grant as it is when its caller takes it, which may be late. An error if its lease has ended by then. Its `minHold`
+    /// applies from here on, so that a grant which nobody takes does not close the key.
+    pub(super) fn hand_over(
+        &mut self,
+        now: Instant,
+        granted: LeaseInfo,
+        min_hold: Duration,
+    ) -> Outcome {
+        if !min_hold.is_zero() {
+            self.seal(&granted.lease_id, min_hold);
+        }
         if !granted.deadline.is_over(now) && self.leases.contains(&granted.lease_id) {
             return Ok(granted);
         }
@@ -126,6 +136,14 @@ impl EngineState {
                 EngineError::Lost { reason } => lost(key, reason),
                 _ => lost(key, LossReason::Expired),
             })
+    }
+
+    /// [`Slot::seal`](pawl_lock::slot::Slot::seal) for each key of a lease. Returns the hold of the last one.
+    pub(super) fn seal(&mut self, id: &LeaseId, min_hold: Duration) -> Option<HoldId> {
+        let (keys, mut hold) = (&self.leases.get(id).ok()?.keys, None);
+        self.slots
+            .change(keys, |slot, lease| hold = slot.seal(lease, min_hold));
+        hold
     }
 }
 

@@ -1,73 +1,98 @@
 //! An acquire that is not answered yet, and the guard of an open stream.
 
 use std::{
+    cell::Cell,
+    fmt,
     future::Future,
     pin::Pin,
+    rc::Rc,
     task::{Context, Poll},
+    time::Duration,
 };
 
+use futures::future::LocalBoxFuture;
 use pawl_lock::slot::WaiterId;
 
-use super::{Engine, EngineError, LeaseId, LeaseInfo};
+use super::{Engine, LeaseId, waiters::Outcome};
 
 /// An acquire that was begun. Await it for the answer. Drop it to give up the place: a grant that raced is released at
 /// once. It is `Unpin` and has no task and no timer of its own.
 ///
 /// # Errors
-/// [`EngineError::Held`], [`EngineError::Backend`], [`EngineError::LostWhileAcquiring`], [`EngineError::Limit`],
-/// [`EngineError::PolicyDraining`], [`EngineError::Draining`].
+/// [`Held`](super::EngineError::Held), [`Done`](super::EngineError::Done), [`Backend`](super::EngineError::Backend),
+/// [`LostWhileAcquiring`](super::EngineError::LostWhileAcquiring), [`Limit`](super::EngineError::Limit),
+/// [`PolicyDraining`](super::EngineError::PolicyDraining), [`Draining`](super::EngineError::Draining).
 ///
 /// # Panics
 /// When polled again after it was ready.
-#[derive(Debug)]
 #[must_use = "dropping it gives up the place"]
 pub struct WaiterHandle {
     engine: Engine,
-    /// `None` after the answer.
-    waiter: Option<WaiterId>,
+    stage: Stage,
+}
+
+pub(super) enum Stage {
+    /// A waiter, and the `minHold` of its lease.
+    Queued(WaiterId, Duration),
+    /// The steps of [`super::once`], and their waiter when they have one.
+    Once(LocalBoxFuture<'static, Outcome>, Rc<Cell<Option<WaiterId>>>),
+    Answered,
 }
 
 impl WaiterHandle {
-    pub(super) const fn new(engine: Engine, waiter: WaiterId) -> Self {
-        Self {
-            engine,
-            waiter: Some(waiter),
+    pub(super) const fn new(engine: Engine, stage: Stage) -> Self {
+        Self { engine, stage }
+    }
+
+    pub(super) fn id(&self) -> Option<WaiterId> {
+        match &self.stage {
+            Stage::Queued(id, _) => Some(*id),
+            Stage::Once(_, id) => id.get(),
+            Stage::Answered => None,
         }
     }
 
     /// How many waiters are ahead, local and (as far as known) remote. Nothing for a try, and until it is known whether
     /// the key is free. Of several keys, the one that is waited for now counts.
     pub fn ahead(&self) -> Option<u32> {
-        self.engine.state().ahead(self.waiter?)
+        self.engine.state().ahead(self.id()?)
     }
 }
 
 impl Future for WaiterHandle {
-    type Output = Result<LeaseInfo, EngineError>;
+    type Output = Outcome;
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
-        let id = self
-            .waiter
-            .expect("a future is not polled after it was ready");
+        let (id, min_hold) = match &mut self.stage {
+            Stage::Queued(id, min_hold) => (*id, *min_hold),
+            Stage::Once(steps, _) => return steps.as_mut().poll(cx),
+            Stage::Answered => unreachable!("a future is not polled after it was ready"),
+        };
         let now = self.engine.clock().now();
         let mut state = self.engine.state();
         let Some(outcome) = state.waiters.take_outcome(id) else {
             state.waiters.set_waker(id, cx.waker());
             return Poll::Pending;
         };
-        let outcome = outcome.and_then(|granted| state.hand_over(now, granted));
+        let outcome = outcome.and_then(|granted| state.hand_over(now, granted, min_hold));
         drop(state);
-        self.waiter = None;
+        self.stage = Stage::Answered;
         Poll::Ready(outcome)
     }
 }
 
 impl Drop for WaiterHandle {
     fn drop(&mut self) {
-        if let Some(id) = self.waiter {
+        if let Stage::Queued(id, _) = self.stage {
             let now = self.engine.clock().now();
             self.engine.state().cancel(now, id);
         }
+    }
+}
+
+impl fmt::Debug for WaiterHandle {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("WaiterHandle").field(&self.id()).finish()
     }
 }
 

@@ -8,6 +8,7 @@ use std::{
 use pawl_kit::clock::Wall;
 use pawl_lock::{
     Deadline, FencingToken, Instant, Key, LeaseRef, Owner, Ttl,
+    backend::NewMark,
     lease::{Mode, Renew},
     slot::{Confirmation, RenewId, RenewRefusal},
 };
@@ -47,6 +48,8 @@ pub(super) struct Lease {
     pub(super) renewals: Option<Rc<()>>,
     /// Made by the first subscription.
     pub(super) changes: Option<watch::Sender<Option<LeaseEvent>>>,
+    /// The mark to write when its run is done, if it is a lease of [`super::once`].
+    pub(super) mark: Option<Box<NewMark>>,
 }
 
 /// One key of a lease.
@@ -102,7 +105,7 @@ impl Lease {
         if let Some(changes) = &self.changes {
             changes.send_replace(Some(match end {
                 End::Lost(reason) => LeaseEvent::Lost { reason },
-                End::Released | End::Confirmed => LeaseEvent::Released,
+                End::Released | End::Confirmed | End::Done => LeaseEvent::Released,
             }));
         }
     }
@@ -125,7 +128,7 @@ struct Unconfirmed {
 #[derive(Debug, Default)]
 pub(super) struct Leases {
     alive: IdMap<LeaseId, Lease>,
-    ended: Ended,
+    pub(super) ended: Ended,
     /// The callers of renewals, each with its share of [`Lease::renewals`].
     renewals: IdMap<RenewId, (oneshot::Sender<Renewed>, Rc<()>)>,
     last_renewal: u64,
@@ -177,7 +180,7 @@ impl Leases {
                 self.forget_question(id);
                 Some(reason)
             }
-            End::Released | End::Confirmed => None,
+            End::Released | End::Confirmed | End::Done => None,
         };
         let held_for = now.saturating_since(lease.granted);
         lease.service.metrics.ended(held_for, lost);
@@ -234,7 +237,7 @@ impl Leases {
             return Ok(Some(asked.answer.subscribe()));
         }
         let Some(lease) = self.alive.get(id) else {
-            return self.ended.confirmed(id).map(|()| None);
+            return self.ended.check(id, End::Confirmed).map(|()| None);
         };
         let left = lease.keys.ids();
         self.unconfirmed_keys

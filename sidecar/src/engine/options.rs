@@ -28,9 +28,64 @@ pub struct Options {
     pub renew: Option<Renew>,
     /// The hard cap on the lease's life; default and most `lease.maxHold`, if the policy has one.
     pub max_hold: Option<Duration>,
+    /// How long after the grant the key stays closed, also after a release; default `lease.minHold`, at most `lease.maxTtl`. It
+    /// raises the ttl, so that the key also stays closed if the sidecar dies.
+    pub min_hold: Option<Duration>,
+    /// Set if the key names a run that must happen once: how long its mark counts, from a second to 30 days.
+    pub keep: Option<Duration>,
     /// Whether the caller's open stream shows the owner's life from the grant on. Such a lease has no idle limit, so
     /// the stream must release it when it ends ([`super::Engine::give_up`]).
     pub attached: bool,
+}
+
+/// The times of an acquire, within the bounds of its policy.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Times {
+    pub(super) ttl: Ttl,
+    pub(super) wait: Duration,
+    pub(super) max_hold: Duration,
+    pub(super) min_hold: Duration,
+}
+
+impl Options {
+    /// Checks the options against the policy, and fills in its defaults.
+    pub(super) fn times(&self, service: &Service) -> Result<Times, EngineError> {
+        let settings = service.settings.borrow();
+        let ttl = self
+            .ttl
+            .map_or(Ok(settings.ttl), |ttl| check_ttl(ttl, service))?;
+        let wait = self.wait.unwrap_or(settings.wait);
+        // The open connection limits the wait of a stream, and asking again would lose the place.
+        if !self.attached {
+            within("wait", wait, Duration::ZERO, settings.max_wait)?;
+        }
+        let max_hold = match self.max_hold {
+            Some(cap) => within("maxHold", cap, Ttl::MIN.as_duration(), settings.max_hold)?,
+            None => settings.max_hold,
+        };
+        let min_hold = match (self.mode, self.min_hold) {
+            (Mode::Exclusive, None) => settings.min_hold,
+            (Mode::Exclusive, Some(time)) => within(
+                "minHold",
+                time,
+                Duration::ZERO,
+                settings.max_ttl.as_duration(),
+            )?,
+            (Mode::Shared, None) if self.keep.is_none() => Duration::ZERO,
+            (Mode::Shared, _) => {
+                return Err(EngineError::Invalid {
+                    field: "mode",
+                    problem: FieldProblem::Shared,
+                });
+            }
+        };
+        Ok(Times {
+            ttl: ttl.max(Ttl::nearest(min_hold)),
+            wait,
+            max_hold,
+            min_hold,
+        })
+    }
 }
 
 /// The keys of an acquire: one, or several that are taken all or none.

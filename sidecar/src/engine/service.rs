@@ -2,7 +2,8 @@
 
 use std::{
     cell::{Cell, RefCell},
-    collections::{HashMap, VecDeque},
+    cmp::Reverse,
+    collections::{BinaryHeap, HashMap, VecDeque},
     rc::Rc,
     sync::Arc,
     time::Duration,
@@ -10,7 +11,7 @@ use std::{
 
 use pawl_crds::conditions::reasons;
 use pawl_lock::{
-    Backend, BackendError, FencingToken, Key,
+    Backend, BackendError, FencingToken, Instant, Key,
     backend::{Profile, Retry},
     slot::{Retention, Terms},
 };
@@ -50,6 +51,8 @@ pub(super) struct Service {
     /// Slots with a lease or a waiter.
     pub(super) active: Cell<usize>,
     pub(super) waiters: Cell<usize>,
+    /// When the marks end that this sidecar has written.
+    pub(super) marks: RefCell<BinaryHeap<Reverse<Instant>>>,
     /// Whether nothing new is granted. The service is closed when its last slot is gone.
     pub(super) is_retiring: Cell<bool>,
     /// Ends its keeper.
@@ -92,6 +95,7 @@ impl Service {
             spare: RefCell::default(),
             active: Cell::new(0),
             waiters: Cell::new(0),
+            marks: RefCell::default(),
             is_retiring: Cell::new(false),
             closed: Notify::new(),
         }

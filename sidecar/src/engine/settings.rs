@@ -27,6 +27,8 @@ pub struct Settings {
     pub renew: Renew,
     /// The cap on a lease's whole life; [`Duration::MAX`] for none.
     pub max_hold: Duration,
+    /// The `minHold` of an exclusive lease when the caller sets none.
+    pub min_hold: Duration,
     /// How long an acquire queues when the caller does not set it.
     pub wait: Duration,
     /// The longest time that a caller may ask to queue.
@@ -37,6 +39,8 @@ pub struct Settings {
     pub max_held: u32,
     /// Callers that may wait at a time.
     pub max_waiters: u32,
+    /// Marks that this sidecar has written and that may count at a time.
+    pub max_marks: u32,
     /// Whether callers must send the pod's bearer token.
     pub requires_token: bool,
     /// The backend that keeps the locks. A change of it is a change of backend.

@@ -128,7 +128,7 @@ impl Engine {
     }
 
     /// Awaits a call that is made without a slot, at most for the timeout of the policy's calls.
-    async fn ask<T>(
+    pub(super) async fn ask<T>(
         &self,
         service: &Service,
         operation: Operation,

@@ -253,7 +253,11 @@ impl Slots {
     }
 
     /// Changes a lease at each of its slots, without an event.
-    pub(super) fn change(&mut self, keys: &LeasedKeys, change: impl Fn(&mut Slot, LeaseRef)) {
+    pub(super) fn change(
+        &mut self,
+        keys: &LeasedKeys,
+        mut change: impl FnMut(&mut Slot, LeaseRef),
+    ) {
         for leased in keys.as_slice() {
             if let Some(entry) = self.entries.get_mut(leased.slot) {
                 change(&mut entry.slot, leased.lease);

@@ -7,6 +7,7 @@ mod faults;
 mod leases;
 mod leaving;
 mod limits;
+mod once;
 mod policies;
 mod several;
 mod two;

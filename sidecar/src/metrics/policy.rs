@@ -21,19 +21,22 @@ pub enum Operation {
     Inspect,
     /// `fence`.
     Fence,
+    /// `mark`.
+    Mark,
     /// `check`.
     Check,
 }
 
 impl Operation {
     /// All operations, in the order of their numbers.
-    pub const ALL: [Self; 7] = [
+    pub const ALL: [Self; 8] = [
         Self::Acquire,
         Self::Renew,
         Self::Release,
         Self::Abandon,
         Self::Inspect,
         Self::Fence,
+        Self::Mark,
         Self::Check,
     ];
 
@@ -46,15 +49,17 @@ impl Operation {
             Self::Abandon => "abandon",
             Self::Inspect => "inspect",
             Self::Fence => "fence",
+            Self::Mark => "mark",
             Self::Check => "check",
         }
     }
 }
 
 /// How acquires end; the values of the label `result`.
-const ACQUIRE_RESULTS: [&str; 8] = [
+const ACQUIRE_RESULTS: [&str; 9] = [
     "granted",
     "held",
+    "done",
     "limit",
     "invalid",
     "backend",

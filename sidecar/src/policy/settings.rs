@@ -75,11 +75,13 @@ pub fn settings(policy: &LockPolicy, origin: Origin) -> Result<Settings, Unusabl
             pawl_crds::Renew::Manual => Renew::Manual,
         },
         max_hold: lease.max_hold.map_or(Duration::MAX, Into::into),
+        min_hold: lease.min_hold.map_or(Duration::ZERO, Into::into),
         wait: acquire.wait.into(),
         max_wait: acquire.max_wait.into(),
         allow: keys.allow.iter().map(pattern).collect::<Result<_, _>>()?,
         max_held: keys.max_held,
         max_waiters: keys.max_waiters,
+        max_marks: keys.max_marks,
         requires_token: sidecar.auth == Auth::Token,
         backend: BackendConfig {
             spec: backend.clone(),

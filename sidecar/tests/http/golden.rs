@@ -91,6 +91,14 @@ fn answers_match_the_golden_file() {
         "stale_token",
         sidecar.call("POST", "/v1/fences/p/f", "{\"fencingToken\":6}"),
     );
+    let run = sidecar.call("POST", "/v1/once/p/run", "").json();
+    let run = format!("/v1/leases/{}?done=true", run["leaseId"].as_str().unwrap());
+    tell("done", sidecar.call("DELETE", &run, ""));
+    tell("already_done", sidecar.call("POST", "/v1/once/p/run", ""));
+    tell(
+        "done without once",
+        sidecar.call("DELETE", &format!("{lease}?done=true"), ""),
+    );
     tell("held", sidecar.call("POST", "/v1/locks/p/k", ""));
     tell(
         "idempotent",

@@ -141,7 +141,7 @@ mod test_all {
             String::from_utf8_lossy(&ran.stderr)
         );
         assert!(
-            said.contains("Tested: 9"),
+            said.contains("Tested: 10"),
             "it tested every operation: {said}"
         );
         assert_eq!(

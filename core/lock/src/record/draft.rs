@@ -3,13 +3,14 @@
 use std::{cell::RefCell, time::Duration};
 
 use super::{
-    Claim, NoRoom, Record,
+    Claim, Done, NoRoom, Record,
     pulse::{PulseId, Pulses, Sighting},
 };
 use crate::{
-    BackendToken, HoldId, Instant,
+    BackendToken, FencingToken, HoldId, Instant,
     backend::{
-        Acquired, Attempt, Busy, Granted, Holder, Inspection, RenewRequest, Renewed, Wanted,
+        Acquired, Attempt, Busy, Granted, Holder, Inspection, Mark, NewMark, RenewRequest, Renewed,
+        Wanted,
     },
     lease::{Mode, Order},
     observation::Observations,
@@ -159,7 +160,8 @@ impl<'a> Draft<'a> {
         let holder = holders.clone().filter(conflicts);
         let holder = holder.filter_map(|claim| self.blocks_until(claim)).max();
         let quiet = || {
-            let lost = holders.filter_map(|claim| match self.life(claim) {
+            let lost = holders.filter(|claim| claim.rests_until_ms.is_none());
+            let lost = lost.filter_map(|claim| match self.life(claim) {
                 Life::Over(end) => Some(end.saturating_add(request.lock_delay)),
                 Life::Until(_) | Life::Unstopped(_) => None,
             });
@@ -260,6 +262,37 @@ impl<'a> Draft<'a> {
             self.is_changed = true;
         }
         held.is_some()
+    }
+
+    /// Releases a hold, but keeps the key closed for `rest`. Answers whether it was held.
+    pub fn rest(&mut self, id: HoldId, rest: Duration) -> bool {
+        let Some(index) = self.held(id) else {
+            return false;
+        };
+        let (until, revision) = (self.after(rest), self.record.revision);
+        let claim = &mut self.record.claims[index];
+        (claim.rests_until_ms, claim.ttl, claim.revision) = (Some(until), rest, revision);
+        (claim.pulse, claim.is_given, claim.may_idle) = (None, false, false);
+        self.is_changed = true;
+        true
+    }
+
+    /// [`crate::Backend::mark`].
+    pub fn mark(&mut self, new: Option<NewMark>) -> Option<Mark> {
+        if let Some(new) = new.filter(|new| self.held(new.hold).is_some()) {
+            self.record.done = Some(Done {
+                token: new.token.get(),
+                since_ms: self.view.wall,
+                until_ms: self.after(new.keep),
+            });
+            self.is_changed = true;
+        }
+        let done = self.record.done;
+        let done = done.filter(|_| self.record.is_marked(self.view.wall))?;
+        Some(Mark {
+            token: FencingToken::try_new(done.token).ok()?,
+            age: self.age(done.since_ms),
+        })
     }
 
     /// Gives a free key to the first place of the queue, so that its sidecar need not ask. It must be an exclusive one: a
@@ -388,9 +421,10 @@ impl<'a> Draft<'a> {
         self.is_changed = true;
     }
 
-    /// The index of a hold, unless it expired.
+    /// The index of a hold, unless it expired or was released.
     fn held(&self, id: HoldId) -> Option<usize> {
-        let is_it = |claim: &Claim| claim.id == id && claim.is_held() && self.is_alive(claim);
+        let is_held = |claim: &Claim| claim.is_held() && claim.rests_until_ms.is_none();
+        let is_it = |claim: &Claim| claim.id == id && is_held(claim) && self.is_alive(claim);
         self.record.claims.iter().position(is_it)
     }
 
@@ -420,6 +454,12 @@ impl<'a> Draft<'a> {
     fn age(&self, since_ms: i64) -> Duration {
         let age = self.view.wall.saturating_sub(since_ms);
         Duration::from_millis(u64::try_from(age).unwrap_or(0))
+    }
+
+    /// The wall clock after this time.
+    fn after(&self, time: Duration) -> i64 {
+        let millis = i64::try_from(time.as_millis()).unwrap_or(i64::MAX);
+        self.view.wall.saturating_add(millis)
     }
 
     fn left(&self, claim: &Claim) -> Duration {
@@ -460,6 +500,11 @@ impl<'a> Draft<'a> {
                 Life::Over(end)
             }
         };
+        if let Some(until) = claim.rests_until_ms {
+            let left = u64::try_from(until.saturating_sub(self.view.wall)).unwrap_or(0);
+            let end = now.saturating_add(Duration::from_millis(left));
+            return by(own.min(end.saturating_sub(self.age(until))));
+        }
         let Some(anchor) = claim.pulse else {
             return by(own);
         };

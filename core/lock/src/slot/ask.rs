@@ -61,6 +61,7 @@ impl Slot {
             first_called: now,
             failures: 0,
             has_unanswered_acquire: false,
+            rests_until: Instant::default(),
         };
         let request = self.request(now, &attempt);
         Some((attempt, request))

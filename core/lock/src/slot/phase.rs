@@ -87,6 +87,8 @@ pub(super) struct AttemptState {
     /// Whether the answer to one of its acquires never arrived. That acquire may still reach the backend, and must then
     /// find the attempt abandoned.
     pub(super) has_unanswered_acquire: bool,
+    /// The end of the `minHold` of its hold's last lease.
+    pub(super) rests_until: Instant,
 }
 
 impl AttemptState {
@@ -102,9 +104,9 @@ impl AttemptState {
         self.abandoned_at(now, then)
     }
 
-    /// Abandons it, with the first call at `ask_at`.
+    /// Abandons it, with the first call at `ask_at`, but not within its `minHold`.
     pub(super) fn abandoned_at(self, ask_at: Instant, then: Option<Self>) -> Phase {
-        let until = self.gone_at();
+        let (until, ask_at) = (self.gone_at(), ask_at.max(self.rests_until));
         Phase::Abandoning {
             attempt: self,
             until,

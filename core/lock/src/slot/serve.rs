@@ -323,9 +323,13 @@ impl Slot {
             self.remote = None;
             return;
         }
-        let is_yielding =
-            matches!(&self.phase, Phase::Holding(hold) if self.remote_in_the_way(hold).is_some());
-        let next = self.next_attempt(now, is_yielding);
+        let Phase::Holding(hold) = &self.phase else {
+            return;
+        };
+        let is_yielding = self.remote_in_the_way(hold).is_some();
+        let rest = hold.attempt.rests_until.saturating_since(now);
+        let next = rest.is_zero().then(|| self.next_attempt(now, is_yielding));
+        let next = next.flatten();
         let Phase::Holding(hold) = &mut self.phase else {
             return;
         };
@@ -335,6 +339,7 @@ impl Slot {
             mode: hold.attempt.mode,
             token: hold.token,
             next: next.as_ref().map(|(_, request)| request.clone()),
+            rest,
         };
         let (ttl, hold) = (hold.attempt.ttl, hold.attempt.clone());
         self.phase = Phase::Releasing {

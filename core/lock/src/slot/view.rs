@@ -5,7 +5,9 @@ use std::time::Duration;
 use super::{Slot, SlotView, event::WaiterId, leases::Lease, phase::Phase};
 use crate::{
     lease::{LeaseRef, LeaseState, LeaseView, LossReason},
+    name::HoldId,
     time::{Deadline, Instant},
+    token::LEASES_PER_HOLD,
 };
 
 impl Slot {
@@ -50,6 +52,22 @@ impl Slot {
         if let Some(lease) = self.leases.get_mut(lease) {
             lease.extend_notice(notice);
         }
+    }
+
+    /// Makes an exclusive lease the last one of its hold, and keeps the key closed until `min_hold` has passed since its grant. Returns
+    /// the id of the hold, which therefore stands for this lease alone; `None` if the slot does not have the lease.
+    pub fn seal(&mut self, lease: LeaseRef, min_hold: Duration) -> Option<HoldId> {
+        let (lease, Phase::Holding(hold)) = (self.leases.get(lease)?, &mut self.phase) else {
+            return None;
+        };
+        hold.served = LEASES_PER_HOLD;
+        hold.is_retained = false;
+        if !min_hold.is_zero() {
+            // Servers count in whole milliseconds.
+            let until = lease.granted.saturating_add(min_hold);
+            hold.attempt.rests_until = until.saturating_add(Deadline::GRANULARITY);
+        }
+        Some(hold.attempt.id)
     }
 
     /// The state of the slot at `now`.

@@ -81,6 +81,7 @@ async fn take(backend: &Redlock, request: &Attempt) -> Granted {
 
 async fn let_go(backend: &Redlock, of: &Attempt, granted: Granted) -> bool {
     let release = ReleaseRequest {
+        rest: Duration::ZERO,
         key: of.key.clone(),
         hold: of.hold,
         mode: of.mode,

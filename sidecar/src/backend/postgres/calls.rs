@@ -5,8 +5,8 @@ use std::time::Duration;
 use pawl_lock::{
     BackendError, BackendToken, FencingToken, Instant, Key,
     backend::{
-        AbandonRequest, Acquired, Attempt, Busy, FenceVerdict, Granted, Holder, Inspection,
-        ReleaseRequest, Released, Wanted,
+        AbandonRequest, Acquired, Attempt, Busy, FenceVerdict, Granted, Holder, Inspection, Mark,
+        NewMark, ReleaseRequest, Released, Wanted,
     },
     lease::{Mode, Order},
 };
@@ -32,6 +32,8 @@ pub(super) enum Call {
     Release,
     ReleaseAll,
     ReleaseAndAcquire,
+    Rest,
+    Mark,
     Abandon,
     Beat,
     Renew,
@@ -62,6 +64,8 @@ impl Call {
                 &*format!("release_and_acquire({FREE}, $9, $10, $11, $12, $13, $14::uuid)"),
                 is_row,
             ),
+            Self::Rest => ("rest_lock($1, $2, $3::uuid, $4)", false),
+            Self::Mark => ("mark_run($1, $2, $3::uuid, $4, $5)", true),
             Self::Abandon => ("abandon_lock($1, $2, $3::uuid, $4)", true),
             Self::Beat => ("beat($1, $2, $3)", is_row),
             Self::Renew => ("renew_locks($1, $2::json, $3)", is_row),
@@ -227,8 +231,13 @@ impl Connection {
     ) -> Result<Released, BackendError> {
         let (sent, hold) = (self.common.now(), request.hold.to_string());
         let Some(next) = next else {
-            let hold: [Param<'_>; 1] = [(&hold, Type::TEXT)];
-            let was_owner = self.for_key(Call::Release, &request.key, &hold).await?;
+            let more: [Param<'_>; 2] = [(&hold, Type::TEXT), (&millis(request.rest), Type::INT8)];
+            let (call, more) = if request.rest.is_zero() {
+                (Call::Release, &more[..1])
+            } else {
+                (Call::Rest, &more[..])
+            };
+            let was_owner = self.for_key(call, &request.key, more).await?;
             return Ok(Released {
                 was_owner,
                 next: None,
@@ -270,6 +279,27 @@ impl Connection {
             Ok(highest) => Ok(FenceVerdict::Stale { highest }),
             Err(_) => Err(self.common.fail(Failure::Protocol("a fence's token"))),
         }
+    }
+
+    pub(super) async fn mark(
+        &self,
+        key: &Key,
+        new: Option<NewMark>,
+    ) -> Result<Option<Mark>, BackendError> {
+        let more: [Param<'_>; 3] = [
+            (&new.map(|new| new.hold.to_string()), Type::TEXT),
+            (&new.map(|new| new.token.get().cast_signed()), Type::INT8),
+            (&new.map(|new| millis(new.keep)), Type::INT8),
+        ];
+        let Some((token, age)): Option<(u64, u64)> = self.for_key(Call::Mark, key, &more).await?
+        else {
+            return Ok(None);
+        };
+        let token = FencingToken::try_new(token);
+        Ok(Some(Mark {
+            token: token.map_err(|_| self.common.fail(Failure::Protocol("a mark's token")))?,
+            age: Duration::from_millis(age),
+        }))
     }
 
     pub(super) async fn inspect(&self, key: &Key) -> Result<Inspection, BackendError> {
@@ -317,7 +347,6 @@ impl Connection {
         Timed { request, not_after }: &Timed,
         released: Option<&str>,
     ) -> Result<T, BackendError> {
-        let millis = |duration: Duration| i64::try_from(duration.as_millis()).unwrap_or(i64::MAX);
         let all: [Param<'_>; 12] = [
             (&request.hold.to_string(), Type::TEXT),
             (&i64::from(request.ttl.as_millis()), Type::INT8),
@@ -343,6 +372,10 @@ impl Connection {
         let acquired = verdict.acquired(self.number);
         acquired.map_err(|failure| self.common.fail(failure))
     }
+}
+
+fn millis(duration: Duration) -> i64 {
+    i64::try_from(duration.as_millis()).unwrap_or(i64::MAX)
 }
 
 const fn mode(is_shared: bool) -> Mode {

@@ -57,8 +57,12 @@ impl Holds {
     /// Releases a hold, and makes the next attempt: in the same step if it is for the same key.
     pub(super) async fn release(&self, request: &ReleaseRequest) -> Result<Released, BackendError> {
         let common = &self.link.dial().common;
-        let mut joined = self.release_for_good(request).await;
-        if joined.is_none() && request.mode == Mode::Exclusive && request.next.is_none() {
+        let (mut joined, is_freed) = (None, request.rest.is_zero());
+        if is_freed {
+            joined = self.release_for_good(request).await;
+        }
+        let is_plain = is_freed && request.mode == Mode::Exclusive && request.next.is_none();
+        if joined.is_none() && is_plain {
             let link = self.link.clone();
             let send = move |requests: Vec<_>| async move { release_all(&link, &requests).await };
             joined = self.releases.ask(request.clone(), send).await.flatten();

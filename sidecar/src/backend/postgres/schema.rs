@@ -29,7 +29,7 @@ pub fn grants_sql(schema: &SchemaName, role: &str) -> String {
         "GRANT USAGE ON SCHEMA {schema} TO {role};\n\
          GRANT SELECT ON {schema}.schema_version, {schema}.holds TO {role};\n\
          GRANT SELECT, INSERT, UPDATE, DELETE ON {schema}.locks, {schema}.sharers, {schema}.waiters, \
-         {schema}.abandoned, {schema}.fences, {schema}.pulses, {schema}.epochs, {schema}.marks TO {role};\n\
+         {schema}.abandoned, {schema}.fences, {schema}.runs, {schema}.pulses, {schema}.epochs, {schema}.marks TO {role};\n\
          GRANT EXECUTE ON ALL FUNCTIONS IN SCHEMA {schema} TO {role};\n"
     )
 }
@@ -136,7 +136,7 @@ mod tests {
             (VERSION, &*digest),
             (
                 1,
-                "fdeb337b7394be473458ab88626ed32c00eb412edbac08ecb91047dc6c0b6a7b"
+                "1b48c4e88b06cbda7147abaf06d1425602449b100fc0907ddb2f0b41cb222a8a"
             ),
             "the SQL changed. Before the first release, put the new digest here. After it, raise VERSION and the versions in the \
              SQL, and decide what becomes of existing schemas."

@@ -1,4 +1,4 @@
-//! Deletes the records that nobody uses: of free keys, of processes that ended, and old fences.
+//! Deletes the records that nobody uses: of free keys without a mark, of processes that ended, and old fences.
 
 use std::time::Duration;
 
@@ -6,7 +6,7 @@ use pawl_lock::{
     BackendError,
     record::{Fence, Form as _, Sweep, Version, pulse::Beat},
 };
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, timeout_at};
 
 use super::{
     Recorded,
@@ -29,7 +29,7 @@ impl<S: Store> Recorded<S> {
             let part = u32::try_from((self.cache.random)() % 100).unwrap_or(0);
             let next = Instant::now() + pause + pause * part / 200;
             let due = *self.next_sweep.lock().await.get_or_insert(next);
-            sleep_until(due).await;
+            let _is_early = timeout_at(due, self.sweep_now.notified()).await;
             let mut sweeping = self.next_sweep.lock().await;
             *sweeping = None;
             if let Err(error) = self.sweep_if_due().await {
@@ -99,7 +99,8 @@ impl<S: Store> Recorded<S> {
                     return None;
                 }
                 if known.record.claims.is_empty() {
-                    return Some((known.version, known.record.token));
+                    let is_marked = known.record.is_marked(self.store.wall());
+                    return (!is_marked).then_some((known.version, known.record.token));
                 }
                 // Claims may be left of sidecars that ended. They end when they were seen unchanged for their time.
                 let tidied = self.change(key, |draft| {

@@ -5,8 +5,8 @@ use std::{fmt::Display, time::Duration};
 use pawl_lock::{
     BackendError, BackendToken, FencingToken, HoldId, Key, Owner, Ttl,
     backend::{
-        AbandonRequest, Abandoned, Acquired, Attempt, FenceVerdict, Inspection, Place, Released,
-        RenewRequest, Renewed,
+        AbandonRequest, Abandoned, Acquired, Attempt, FenceVerdict, Inspection, Mark, NewMark,
+        Place, ReleaseRequest, Released, RenewRequest, Renewed,
     },
     lease::{Mode, Order},
 };
@@ -15,7 +15,10 @@ use super::{
     TOMBSTONE,
     connection::{Connection, Invocation},
     reply::{self, Probed},
-    scripts::{ABANDON, ACQUIRE, FENCE, INSPECT, PROBE, RAISE, RELEASE, RENEW, Script, TAKE_BACK},
+    scripts::{
+        ABANDON, ACQUIRE, FENCE, INSPECT, MARK, PROBE, RAISE, RELEASE, RENEW, REST, Script,
+        TAKE_BACK,
+    },
     slot,
 };
 use crate::backend::Scope;
@@ -26,6 +29,7 @@ const FENCE_MEMORY: Duration = Duration::from_hours(30 * 24);
 /// The suffixes of a lock's head and entries, which are the scripts' `KEYS`.
 const SUFFIXES: [&str; 2] = ["", ":e"];
 const FENCE_SUFFIX: &str = ":f";
+const MARK_SUFFIX: &str = ":d";
 
 /// The key that the probe uses: no lock has an empty one.
 pub(super) const PROBE_KEY: &str = "";
@@ -181,6 +185,35 @@ impl Calls {
         reply::read(&answer, |text| reply::released(text, next.is_some()))
     }
 
+    /// Releases a hold, and keeps its key closed for [`ReleaseRequest::rest`].
+    pub(in crate::backend) async fn rest(
+        &self,
+        connection: &Connection,
+        request: &ReleaseRequest,
+    ) -> Result<Released, BackendError> {
+        let mut script = self.on(&REST, &[request.key.as_str()]);
+        script.arg(request.hold).arg(millis(request.rest));
+        let answer = connection.invoke(&script).await?;
+        reply::read(&answer, |text| reply::released(text, false))
+    }
+
+    pub(in crate::backend) async fn mark(
+        &self,
+        connection: &Connection,
+        key: &Key,
+        new: Option<NewMark>,
+    ) -> Result<Option<Mark>, BackendError> {
+        let mut script = Invocation::new(&MARK, SUFFIXES.len() + 1);
+        for suffix in SUFFIXES.into_iter().chain([MARK_SUFFIX]) {
+            script.arg(self.name(key.as_str(), suffix));
+        }
+        script.arg(self.remember);
+        if let Some(NewMark { hold, token, keep }) = new {
+            script.arg(hold).arg(token).arg(millis(keep));
+        }
+        reply::read(&connection.invoke(&script).await?, reply::marked)
+    }
+
     /// Undoes a grant that has no majority, without waking waiters.
     pub(in crate::backend) async fn take_back(
         &self,
@@ -266,7 +299,7 @@ mod tests {
             let team = Namespace::try_new("team").unwrap();
             let scope = Scope::of(&team, &PolicyName::try_new("p").unwrap());
             let calls = Calls::new(&scope, 0, Duration::ZERO, Server::Alone);
-            let names = |key| ["", SUFFIXES[1], FENCE_SUFFIX].map(|suffix| calls.name(key, suffix).to_string());
+            let names = |key| ["", SUFFIXES[1], FENCE_SUFFIX, MARK_SUFFIX].map(|suffix| calls.name(key, suffix).to_string());
             let others = [names(other.as_str()), names(PROBE_KEY)].concat();
             prop_assert!(names(one.as_str()).iter().all(|name| !others.contains(name)));
         }

@@ -24,7 +24,8 @@ use pawl_lock::{
     Backend, BackendError, FencingToken, Key,
     backend::{
         AbandonRequest, Abandoned, Acquired, Attempt, Category, Events, FenceVerdict, Finding,
-        Inspection, Outcome, Profile, ReleaseRequest, Released, RenewRequest, Renewed,
+        Inspection, Mark, NewMark, Outcome, Profile, ReleaseRequest, Released, RenewRequest,
+        Renewed,
     },
 };
 use tokio::{
@@ -341,6 +342,11 @@ impl RedisCluster {
 
     async fn fence(&self, key: &Key, token: FencingToken) -> Result<FenceVerdict, BackendError> {
         self.at_owner(key, move |node| async move { node.fence(key, token).await })
+            .await
+    }
+
+    async fn mark(&self, key: &Key, new: Option<NewMark>) -> Result<Option<Mark>, BackendError> {
+        self.at_owner(key, move |node| async move { node.mark(key, new).await })
             .await
     }
 }

@@ -8,8 +8,8 @@ use std::time::Duration;
 use pawl_lock::{
     BackendError, BackendToken, FencingToken,
     backend::{
-        Abandoned, Acquired, Busy, Category, FenceVerdict, Granted, Holder, Inspection, Outcome,
-        Released, Renewed, Wanted,
+        Abandoned, Acquired, Busy, Category, FenceVerdict, Granted, Holder, Inspection, Mark,
+        Outcome, Released, Renewed, Wanted,
     },
     lease::Mode,
 };
@@ -167,6 +167,17 @@ pub fn fenced(text: &str) -> Option<FenceVerdict> {
             highest: FencingToken::try_new(highest).ok()?,
         },
     })
+}
+
+/// The mark of a key, if it has one.
+pub fn marked(text: &str) -> Option<Option<Mark>> {
+    match words(text) {
+        ["", ""] => Some(None),
+        [number, age] => Some(Some(Mark {
+            token: FencingToken::try_new(number.parse().ok()?).ok()?,
+            age: millis(age)?,
+        })),
+    }
 }
 
 /// The answer of a probe.

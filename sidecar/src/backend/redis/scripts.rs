@@ -87,6 +87,20 @@ pub static RAISE: LazyLock<Script> = script!(
     include_str!("scripts/common.lua"),
     include_str!("scripts/raise.lua")
 );
+/// Ends a hold, and keeps its key closed.
+pub static REST: LazyLock<Script> = script!(
+    "#!lua flags=allow-oom\n",
+    include_str!("scripts/prelude.lua"),
+    include_str!("scripts/common.lua"),
+    include_str!("scripts/rest.lua")
+);
+/// Reads the mark of a finished run, or writes it.
+pub static MARK: LazyLock<Script> = script!(
+    "#!lua flags=allow-oom\n",
+    include_str!("scripts/prelude.lua"),
+    include_str!("scripts/common.lua"),
+    include_str!("scripts/mark.lua")
+);
 /// Reads holders and waiters.
 pub static INSPECT: LazyLock<Script> = script!(
     "#!lua flags=no-writes\n",

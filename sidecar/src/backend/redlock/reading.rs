@@ -1,10 +1,10 @@
-//! Reads from the nodes: holders, the highest fenced token, their configuration.
+//! Reads from the nodes: holders, marks, the highest fenced token, their configuration.
 
 use std::{sync::Arc, time::Duration};
 
 use pawl_lock::{
     BackendError, FencingToken, Key,
-    backend::{Category, FenceVerdict, Finding, Holder, Inspection, Outcome},
+    backend::{Category, FenceVerdict, Finding, Holder, Inspection, Mark, NewMark, Outcome},
 };
 
 use super::{nodes::Nodes, tally::held};
@@ -55,6 +55,48 @@ fn is_open(nodes: &Nodes, shown: &[Holder], open: usize) -> bool {
         let count = shown.iter().filter(is_same).count();
         !quorum.is_majority(count) && quorum.is_majority(count + open)
     })
+}
+
+/// Reads a mark, or writes it to a majority.
+///
+/// The mark of one node is enough for a reader, because only a run that is done writes one. A node may lose its marks by a restart, so
+/// the reader waits for all nodes before it answers that there is none.
+pub(super) async fn mark(
+    nodes: &Arc<Nodes>,
+    key: &Key,
+    new: Option<NewMark>,
+) -> Result<Option<Mark>, BackendError> {
+    let quorum = nodes.quorum;
+    let mut answers = nodes.ask(nodes.config.patience_without_ttl(), |nodes, index| {
+        let key = key.clone();
+        async move {
+            let seen = async {
+                let connection = nodes.node(index).connection().await?;
+                nodes.calls.mark(&connection, &key, new).await
+            };
+            (index, seen.await)
+        }
+    });
+    let (mut with, mut without, mut errors) = (0, 0, Vec::new());
+    while let Some((_, answer)) = answers.next().await {
+        match answer {
+            Ok(Some(mark)) if new.is_none_or(|new| new.token == mark.token) => {
+                with += 1;
+                if new.is_none() || quorum.is_majority(with) {
+                    nodes.leave_rest(answers);
+                    return Ok(Some(mark));
+                }
+            }
+            Ok(_) => without += 1,
+            Err(error) => errors.push(error),
+        }
+    }
+    nodes.leave_rest(answers);
+    if quorum.is_majority(without) {
+        return Ok(None);
+    }
+    let error = nodes.unreachable(with.max(without), &errors);
+    Err(error.with_outcome(Outcome::Unknown))
 }
 
 /// Whether a token is the newest: no node of a majority has seen a larger one. A larger token is written to a majority before it is

@@ -168,7 +168,9 @@ async fn let_go(
 ) -> Result<Option<bool>, BackendError> {
     let node = nodes.node(index);
     let connection = node.connection().await?;
-    let ended = if node.may_be_late() || node.is_doubted(request.hold) {
+    let ended = if !request.rest.is_zero() {
+        Some(nodes.calls.rest(&connection, request).await?.was_owner)
+    } else if node.may_be_late() || node.is_doubted(request.hold) {
         let abandon = AbandonRequest {
             key: request.key.clone(),
             hold: request.hold,

@@ -24,8 +24,8 @@ use pawl_lock::{
     Backend, BackendError, FencingToken, Key, Owner,
     backend::{
         AbandonRequest, Abandoned, Acquired, Attempt, BackendFuture, Category, Events,
-        FenceVerdict, Finding, Inspection, Outcome, Profile, ReleaseRequest, Released,
-        RenewRequest, Renewed,
+        FenceVerdict, Finding, Inspection, Mark, NewMark, Outcome, Profile, ReleaseRequest,
+        Released, RenewRequest, Renewed,
     },
 };
 use prometheus::{Registry, TextEncoder};
@@ -170,6 +170,10 @@ impl Backend for Scripted {
     fn fence<'a>(&'a self, key: &'a Key, token: FencingToken) -> BackendFuture<'a, FenceVerdict> {
         self.script
             .play(Operation::Fence, move || self.memory.fence(key, token))
+    }
+    fn mark<'a>(&'a self, key: &'a Key, new: Option<NewMark>) -> BackendFuture<'a, Option<Mark>> {
+        self.script
+            .play(Operation::Mark, move || self.memory.mark(key, new))
     }
     fn check(&self) -> BackendFuture<'_, Vec<Finding>> {
         let findings = self.script.findings.lock().unwrap().clone();

@@ -95,6 +95,7 @@ pub(crate) fn on_key(name: &str, request: Attempt) -> Attempt {
 
 pub(crate) fn release(of: &Attempt, granted: Granted) -> ReleaseRequest {
     ReleaseRequest {
+        rest: Duration::ZERO,
         key: of.key.clone(),
         hold: of.hold,
         mode: of.mode,

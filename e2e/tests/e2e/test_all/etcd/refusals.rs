@@ -36,10 +36,11 @@ async fn a_server_that_is_not_etcd_is_named() {
         }
     });
     let redis = RedisServer::start(pawl_e2e::server::redis::RedisOptions::default());
-    // Redis closes the connection without an answer, as a proxy does whose server is down.
+    // Redis closes the connection without an answer, as a proxy does whose server is down. The pauses are random, so
+    // only their sum has a bound: without them there would be hundreds of connections.
     for (port, reason, category, most) in [
         (port, Some("VersionUnsupported"), Category::Config, 2),
-        (redis.port(), None, Category::Unavailable, 6),
+        (redis.port(), None, Category::Unavailable, 20),
     ] {
         let proxy = Proxy::start(port).await;
         let url = format!("http://127.0.0.1:{}", proxy.port());

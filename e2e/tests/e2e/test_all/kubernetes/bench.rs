@@ -182,6 +182,7 @@ impl Sidecar {
 
     pub(crate) async fn release(&self, request: &Attempt, token: BackendToken) -> bool {
         let release = ReleaseRequest {
+            rest: Duration::ZERO,
             key: request.key.clone(),
             hold: request.hold,
             mode: request.mode,

@@ -194,6 +194,7 @@ pub(crate) fn renewal(request: &Attempt, granted: Granted) -> RenewRequest {
 
 pub(crate) fn release(request: &Attempt, granted: Granted) -> ReleaseRequest {
     ReleaseRequest {
+        rest: Duration::ZERO,
         key: request.key.clone(),
         hold: request.hold,
         mode: request.mode,

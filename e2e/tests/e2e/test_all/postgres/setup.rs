@@ -264,11 +264,11 @@ async fn cleanup_deletes_only_expired_rows() {
             .parse()
             .unwrap()
     };
-    let tables = ["locks", "waiters", "abandoned", "pulses", "fences"];
+    let tables = ["locks", "waiters", "abandoned", "pulses", "fences", "runs"];
     let fresh = tables.map(count);
     assert_eq!(server.sql("SELECT pawl.purge(100)"), ["0"]);
     assert_eq!(tables.map(count), fresh, "all of it is in use");
-    assert_eq!(fresh, [3, 1, 1, 1, 0]);
+    assert_eq!(fresh, [3, 1, 1, 1, 0, 0]);
 
     for sql in [
         "UPDATE pawl.locks SET used_on = used_on - 2",
@@ -276,6 +276,7 @@ async fn cleanup_deletes_only_expired_rows() {
         "INSERT INTO pawl.pulses SELECT n, 1, clock_timestamp() - interval '1 hour' FROM generate_series(1, 25) n",
         "INSERT INTO pawl.locks (id, scope, key, used_on) SELECT n, 'old', n, '2020-01-01' FROM generate_series(1, 25) n",
         "INSERT INTO pawl.fences (scope, key, highest, used_on) SELECT 'old', n, 1, '2020-01-01' FROM generate_series(1, 25) n",
+        "INSERT INTO pawl.runs SELECT 'old', n, 1, '2020-01-01', now() + (n - 24) * interval '1 hour' FROM generate_series(1, 25) n",
         // The tokens of this key are higher than the clock, which would give it a lower one after the deletion.
         "INSERT INTO pawl.locks (id, scope, key, used_on, token) VALUES (-1, 'old', 'ahead', '2020-01-01', 1e13::int8)",
     ] {
@@ -289,7 +290,7 @@ async fn cleanup_deletes_only_expired_rows() {
     while server.sql("SELECT pawl.purge(10)") != ["0"] {}
     assert_eq!(
         tables.map(count),
-        [2, 1, 0, 1, 0],
+        [2, 1, 0, 1, 0, 1],
         "what is held, waited for or ahead of the clock stays"
     );
     let after = take(&backend, &attempt("gone")).await;

@@ -124,6 +124,7 @@ pub(crate) fn renewal(of: &Attempt, granted: Granted) -> RenewRequest {
 
 pub(crate) fn release(of: &Attempt, granted: Granted) -> ReleaseRequest {
     ReleaseRequest {
+        rest: Duration::ZERO,
         key: of.key.clone(),
         hold: of.hold,
         mode: of.mode,

@@ -254,6 +254,7 @@ impl<'a> Run<'a> {
             }
             _ => {
                 let release = ReleaseRequest {
+                    rest: Duration::ZERO,
                     next: (kind == "next").then_some(next),
                     ..release(&request, granted)
                 };

@@ -152,6 +152,7 @@ async fn a_delayed_call_of_an_abandoned_attempt_takes_nothing() {
         assert_eq!(holders.len(), 1, "{holders:?}");
         b.refused(&attempt()).await;
         let release = ReleaseRequest {
+            rest: Duration::ZERO,
             key: next.key.clone(),
             hold: next.hold,
             mode: next.mode,

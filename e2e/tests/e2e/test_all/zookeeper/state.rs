@@ -64,6 +64,7 @@ async fn an_outcome_that_was_lost_is_read_back() {
             assert_eq!(holder.token, Some(granted.token));
         }
         let release = ReleaseRequest {
+            rest: Duration::ZERO,
             key: hold.key.clone(),
             hold: hold.hold,
             mode: hold.mode,
@@ -137,6 +138,7 @@ async fn many_distinct_keys_leave_nothing_behind() {
         };
         let token = other.take(&hold).await.token;
         let release = ReleaseRequest {
+            rest: Duration::ZERO,
             key: hold.key.clone(),
             hold: hold.hold,
             mode: hold.mode,
@@ -250,6 +252,7 @@ async fn tokens_climb_across_a_deletion_and_a_restore() {
             });
         }
         let release = ReleaseRequest {
+            rest: Duration::ZERO,
             key: hold.key.clone(),
             hold: hold.hold,
             mode: hold.mode,
@@ -278,6 +281,7 @@ async fn a_cycle_costs_a_few_round_trips() {
         };
         let token = sidecar.take(&hold).await.token;
         let release = ReleaseRequest {
+            rest: Duration::ZERO,
             key: hold.key.clone(),
             hold: hold.hold,
             mode: hold.mode,

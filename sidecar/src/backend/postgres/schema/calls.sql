@@ -113,7 +113,7 @@ BEGIN
     WHERE l.id = v_lock.id RETURNING l.token INTO v_token;
   ELSIF v_lock.hold IS NOT NULL AND v_lock.expires_at > v_now THEN
     v_holder := (v_lock.id, v_lock.hold, v_lock.token, v_lock.owner, v_lock.channel, v_lock.since, v_lock.expires_at);
-  ELSIF v_lock.hold <> p_hold THEN
+  ELSIF v_lock.hold NOT IN (p_hold, '00000000-0000-0000-0000-000000000000') THEN
     v_lost_at := v_lock.expires_at;
   END IF;
 
@@ -280,6 +280,38 @@ BEGIN
                                  p_shared, p_fifo, p_age_ms, p_keep_ms, p_lock_delay_ms);
   PERFORM "pawl".wake(v_id, clock_timestamp());
   RETURN format('[%s,%s]', v_was_owner::text, v_answer);
+END
+$$;
+
+-- Releases an exclusive hold, and keeps the key closed for the rest of its minHold. Answers whether it had not expired.
+CREATE OR REPLACE FUNCTION "pawl".rest_lock(p_scope text, p_key text, p_hold uuid, p_rest_ms bigint) RETURNS text
+LANGUAGE plpgsql AS $$
+BEGIN
+  UPDATE "pawl".locks l
+  SET hold = '00000000-0000-0000-0000-000000000000', pulse = NULL, may_idle = false,
+      expires_at = clock_timestamp() + p_rest_ms * interval '1 millisecond'
+  WHERE l.id = "pawl".hash_key(p_scope, p_key) AND l.hold = p_hold AND "pawl".ends_at(l.expires_at, l.pulse) > clock_timestamp();
+  RETURN FOUND::text;
+END
+$$;
+
+-- Answers the mark of a key, [token, age_ms], or null. With p_hold it writes the mark first, if that still is the key's hold.
+CREATE OR REPLACE FUNCTION "pawl".mark_run(p_scope text, p_key text, p_hold uuid, p_token bigint, p_keep_ms bigint) RETURNS text
+LANGUAGE plpgsql AS $$
+BEGIN
+  -- The next grant waits for this row, so its holder sees the mark.
+  PERFORM FROM "pawl".locks l
+  WHERE l.id = "pawl".hash_key(p_scope, p_key) AND l.hold = p_hold AND "pawl".ends_at(l.expires_at, l.pulse) > clock_timestamp()
+  FOR UPDATE;
+  IF FOUND THEN
+    INSERT INTO "pawl".runs (scope, key, token, done_at, keep_until)
+    VALUES (p_scope, p_key, p_token, clock_timestamp(), clock_timestamp() + p_keep_ms * interval '1 millisecond')
+    ON CONFLICT (scope, key) DO UPDATE SET token = excluded.token, done_at = excluded.done_at, keep_until = excluded.keep_until;
+  END IF;
+  RETURN coalesce((
+    SELECT json_build_array(r.token, "pawl".milliseconds(clock_timestamp() - r.done_at))::text FROM "pawl".runs r
+    WHERE r.scope = p_scope AND r.key = p_key AND r.keep_until > clock_timestamp()
+  ), 'null');
 END
 $$;
 

@@ -39,7 +39,7 @@ CREATE TABLE IF NOT EXISTS "pawl".locks (
   token_before bigint,
   epoch integer NOT NULL DEFAULT 1,
   -- The exclusive hold; null after its release. An expired hold is kept until the next grant, because it shows when its
-  -- holder was lost.
+  -- holder was lost. All its bits are zero after a release within its minHold.
   hold uuid,
   owner text,
   channel text,
@@ -108,6 +108,17 @@ CREATE TABLE IF NOT EXISTS "pawl".fences (
   PRIMARY KEY (scope, key)
 ) WITH (fillfactor = 70, autovacuum_vacuum_scale_factor = 0.05);
 CREATE INDEX IF NOT EXISTS fences_used_on ON "pawl".fences (used_on);
+
+-- The marks of runs that are done.
+CREATE TABLE IF NOT EXISTS "pawl".runs (
+  scope text NOT NULL,
+  key text NOT NULL,
+  token bigint NOT NULL,
+  done_at timestamptz NOT NULL,
+  keep_until timestamptz NOT NULL,
+  PRIMARY KEY (scope, key)
+);
+CREATE INDEX IF NOT EXISTS runs_keep_until ON "pawl".runs (keep_until);
 
 -- The current epoch, in one row. An epoch ends when the server may have lost commits: see epochs.sql.
 CREATE TABLE IF NOT EXISTS "pawl".epochs (

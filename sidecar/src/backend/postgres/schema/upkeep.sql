@@ -95,6 +95,10 @@ BEGIN
     LIMIT p_most FOR UPDATE SKIP LOCKED));
   GET DIAGNOSTICS v_rows = ROW_COUNT;
   v_deleted := greatest(v_deleted, v_rows);
+  DELETE FROM "pawl".runs WHERE ctid = ANY (ARRAY(
+    SELECT r.ctid FROM "pawl".runs r WHERE r.keep_until <= v_now LIMIT p_most FOR UPDATE SKIP LOCKED));
+  GET DIAGNOSTICS v_rows = ROW_COUNT;
+  v_deleted := greatest(v_deleted, v_rows);
   DELETE FROM "pawl".fences WHERE ctid = ANY (ARRAY(
     SELECT f.ctid FROM "pawl".fences f WHERE f.used_on < v_today - 30 LIMIT p_most FOR UPDATE SKIP LOCKED));
   GET DIAGNOSTICS v_rows = ROW_COUNT;

@@ -2,7 +2,9 @@
 
 use pawl_lock::{
     Backend as _, BackendToken, HoldId,
-    backend::{Acquired, Attempt, BackendEvent, Events, Place, ReleaseRequest, RenewRequest},
+    backend::{
+        Acquired, Attempt, BackendEvent, Events, NewMark, Place, ReleaseRequest, RenewRequest,
+    },
 };
 
 use super::{costs::calm, world::Wire, *};
@@ -96,6 +98,7 @@ impl Recorded<Wire> {
             key, hold, mode, ..
         } = request.clone();
         self.release(&ReleaseRequest {
+            rest: Duration::ZERO,
             key,
             hold,
             mode,
@@ -184,4 +187,29 @@ async fn an_attempt_without_an_answer_is_forgotten() {
     let _running = run(&a, Arc::default());
     sleep(millis(1_000)).await;
     assert_eq!(a.cache.overdue(), []);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_record_stays_for_as_long_as_its_mark_and_the_next_job_sweeps_it() {
+    let [a, b] = backends();
+    let (run, keep) = (short(), Duration::from_hours(24));
+    let name = Name::Lock(run.key.clone());
+    assert!(a.gets(&run).await);
+    let (hold, token) = (run.hold, pawl_lock::FencingToken::MIN);
+    a.mark(&run.key, Some(NewMark { hold, token, keep }))
+        .await
+        .unwrap();
+    a.let_go(&run).await;
+    let running = self::run(&a, Arc::default());
+    sleep(Duration::from_hours(23)).await;
+    assert!(a.mark(&run.key, None).await.unwrap().is_some());
+    drop(running);
+
+    sleep(Duration::from_hours(2)).await;
+    let _running = self::run(&b, Arc::default());
+    sleep(millis(1_000)).await;
+    assert!(b.store.read(&name).await.unwrap().is_some());
+    b.mark(&Key::try_new("next").unwrap(), None).await.unwrap();
+    sleep(millis(1_000)).await;
+    assert!(b.store.read(&name).await.unwrap().is_none());
 }

@@ -4,6 +4,8 @@ local HOLD, PLACE, TOMBSTONE = 'h', 'q', 't'
 local FORMAT = 'pawl1'
 -- The longest lock delay of a policy: an expired hold is needed for so long.
 local MAX_DELAY = 600000
+-- The id of a hold that was released within its minHold. No call names it, and its end is no loss.
+local RESTING = '0'
 
 -- The fields of the head. `lost` is the hold that expired last.
 local token, reserved, has_more, exclusive, lost
@@ -28,6 +30,7 @@ local function load(head)
   if not token then refuse_format() end
   is_changed, has_more, exclusive, lost = false, more == '+', nil, entry ~= '' and parse(entry, HOLD)
   if lost and lost.mode == 'x' and lost.till > now then exclusive, lost = lost, nil end
+  if lost and lost.id == RESTING then lost = nil end
 end
 
 -- Writes the head after any change, so that it outlives the entries. It is kept until the clock has passed its token: tokens would
