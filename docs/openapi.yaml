@@ -694,11 +694,11 @@ components:
         - limit_reached
         - headers_too_large
         - backend_unavailable
-        - unknown
+        - backend_no_answer
         - backend_full
-        - record_full
-        - config
-        - tls
+        - backend_record_full
+        - backend_config
+        - backend_tls
         - backend_unsafe
         - lost_while_acquiring
         - unconfirmed
@@ -729,13 +729,13 @@ components:
       description: "`unknown_policy`, `ambiguous_policy`"
       content: { application/problem+json: { schema: { $ref: "#/components/schemas/Problem" } } }
     NoLease:
-      description: "`unknown_lease`"
+      description: "`unknown_lease`: rely on the lease until the last expiry that you received, then acquire again."
       content: { application/problem+json: { schema: { $ref: "#/components/schemas/Problem" } } }
     Stale:
       description: "`stale_token`, with `highest`"
       content: { application/problem+json: { schema: { $ref: "#/components/schemas/Problem" } } }
     Gone:
-      description: "`lease_lost` or `lease_released`, with `reason`. Of an acquire: a replay whose lease is over."
+      description: "`lease_lost` (stop the work) or `lease_released`, with `reason`. Of an acquire: a replay whose lease has ended."
       content: { application/problem+json: { schema: { $ref: "#/components/schemas/Problem" } } }
     MediaType:
       description: "`unsupported_media_type`"
@@ -753,8 +753,8 @@ components:
       content: { application/problem+json: { schema: { $ref: "#/components/schemas/Problem" } } }
     Unavailable:
       description: >-
-        `backend_unavailable`, `unknown`, `backend_full`, `record_full`, `config`, `tls`, `backend_unsafe`, `lost_while_acquiring`,
-        `unconfirmed`, `policy_not_ready`, `draining`
+        `backend_unavailable`, `backend_no_answer`, `backend_full`, `backend_record_full`, `backend_config`, `backend_tls`,
+        `backend_unsafe`, `lost_while_acquiring`, `unconfirmed`, `policy_not_ready`, `draining`
       headers: { Retry-After: { $ref: "#/components/headers/RetryAfter" } }
       content: { application/problem+json: { schema: { $ref: "#/components/schemas/Problem" } } }
     Refused:

@@ -163,7 +163,8 @@ pub(super) fn a_bad_certificate_is_refused_and_a_new_authority_trusted_without_a
             let is_told = answer["detail"]
                 .as_str()
                 .is_some_and(|detail| detail.ends_with(&format!("({reason})")));
-            (answer["status"] == 503 && answer["code"] == "tls" && is_told).then_some(answer)
+            (answer["status"] == 503 && answer["code"] == "backend_tls" && is_told)
+                .then_some(answer)
         });
         println!("{what}: {}", answer["detail"]);
     };

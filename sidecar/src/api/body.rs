@@ -56,7 +56,9 @@ impl StreamOptions {
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum BodyError {
     /// It is not declared as JSON in UTF-8.
-    #[error("the body's Content-Type is not application/json")]
+    #[error(
+        "the body's Content-Type is not application/json; with curl, add -H 'Content-Type: application/json'"
+    )]
     MediaType,
     /// It is not JSON.
     #[error("{0}")]

@@ -63,7 +63,7 @@ codes! {
     /// `-` with no policy, or with several.
     AmbiguousPolicy = NOT_FOUND "ambiguous_policy" "- stands for the only policy, and there is not exactly one",
     /// No such lease, or it ended too long ago.
-    UnknownLease = NOT_FOUND "unknown_lease" "There is no such lease",
+    UnknownLease = NOT_FOUND "unknown_lease" "The lease is unknown here: rely on it until the last expiry that you received, then acquire again",
     /// The path has only other methods.
     MethodNotAllowed = METHOD_NOT_ALLOWED "method_not_allowed" "The path does not have this method",
     /// The request took too long to arrive.
@@ -71,7 +71,7 @@ codes! {
     /// A fence saw a larger token.
     StaleToken = CONFLICT "stale_token" "A newer fencing token was seen",
     /// The lease ended without a release.
-    LeaseLost = GONE "lease_lost" "The lease was lost",
+    LeaseLost = GONE "lease_lost" "The lease is lost: stop the work that it protects",
     /// The lease was released before.
     LeaseReleased = GONE "lease_released" "The lease was released before",
     /// Over 32 KiB.
@@ -101,15 +101,15 @@ codes! {
     /// The backend does not answer calls.
     BackendUnavailable = SERVICE_UNAVAILABLE "backend_unavailable" "The backend cannot be used now",
     /// A backend call got no answer.
-    Unknown = SERVICE_UNAVAILABLE "unknown" "The backend did not answer: it is not known whether the call had its effect",
+    BackendNoAnswer = SERVICE_UNAVAILABLE "backend_no_answer" "The backend did not answer: it is not known whether the call had its effect",
     /// The backend has no room for more.
     BackendFull = SERVICE_UNAVAILABLE "backend_full" "The backend has no room for more",
     /// The record of the key has no room for another sidecar.
-    RecordFull = SERVICE_UNAVAILABLE "record_full" "Too many sidecars hold the key or wait for it",
+    BackendRecordFull = SERVICE_UNAVAILABLE "backend_record_full" "Too many sidecars hold the key or wait for it",
     /// The credentials, rights or addresses of the backend are wrong.
-    Config = SERVICE_UNAVAILABLE "config" "The backend's configuration is at fault",
+    BackendConfig = SERVICE_UNAVAILABLE "backend_config" "The backend's configuration is at fault",
     /// The TLS connection to the backend fails.
-    Tls = SERVICE_UNAVAILABLE "tls" "The TLS connection to the backend is refused",
+    BackendTls = SERVICE_UNAVAILABLE "backend_tls" "The TLS connection to the backend is refused",
     /// Locks are not safe in the backend's set-up.
     BackendUnsafe = SERVICE_UNAVAILABLE "backend_unsafe" "The backend's set-up makes locks unsafe",
     /// One of several keys was lost before the last was granted.

@@ -100,7 +100,7 @@ pub enum EngineError {
     Draining,
     /// No lease has this id, or it ended too long ago to be remembered.
     #[error(
-        "no lease has this id, or it ended too long ago; ids are secrets of 32 lower-case hexadecimal digits"
+        "this sidecar has no lease with this id: the sidecar has restarted, the lease ended long ago, or the id is wrong"
     )]
     UnknownLease,
     /// The lease was lost. Final.

@@ -78,13 +78,13 @@ async fn silent_and_gone() -> String {
     server.kill();
     let lock = Sidecar::lock("another");
     let mut unavailable = call(&sidecar, "POST", &lock, "").await;
-    while unavailable.body["code"] == "unknown" {
+    while unavailable.body["code"] == "backend_no_answer" {
         sleep(Duration::from_millis(50)).await;
         unavailable = call(&sidecar, "POST", &lock, "").await;
     }
     let port = server.port();
     shown("unconfirmed", port, unconfirmed)
-        + &shown("unknown", port, unknown)
+        + &shown("backend_no_answer", port, unknown)
         + &shown("backend_unavailable", port, unavailable)
 }
 
@@ -109,7 +109,7 @@ async fn full() -> String {
 async fn set_up_wrongly() -> String {
     let closed = redis(&["requirepass secret"]);
     let sidecar = Sidecar::start(&on(&closed.url())).await;
-    let mut text = shown("config", closed.port(), try_lock(&sidecar).await);
+    let mut text = shown("backend_config", closed.port(), try_lock(&sidecar).await);
     let evicting = redis(&["maxmemory-policy allkeys-lru"]);
     let sidecar = Sidecar::start(&on(&evicting.url())).await;
     text += &shown("backend_unsafe", evicting.port(), try_lock(&sidecar).await);
@@ -121,7 +121,7 @@ async fn set_up_wrongly() -> String {
     let sidecar = Sidecar::start(&on(&encrypted.tls_url())).await;
     let port = encrypted.tls_url();
     let port = port.rsplit(':').next().unwrap().parse().unwrap();
-    text + &shown("tls", port, try_lock(&sidecar).await)
+    text + &shown("backend_tls", port, try_lock(&sidecar).await)
 }
 
 async fn lost_on_the_way() -> String {

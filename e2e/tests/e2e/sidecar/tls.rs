@@ -89,7 +89,7 @@ async fn no_backend_uses_a_server_that_cannot_be_trusted() {
                     .await
                     .unwrap();
                 let problem: Value = serde_json::from_slice(&problem).unwrap();
-                assert_eq!(problem["code"], "tls", "{backend}: {problem}");
+                assert_eq!(problem["code"], "backend_tls", "{backend}: {problem}");
                 assert!(problem.to_string().contains(reason), "{backend}: {problem}");
             };
             tokio::select! {
