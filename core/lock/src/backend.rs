@@ -15,7 +15,7 @@
 //!   call cannot repair. The caller applies the timeout.
 //! * **No retries inside**, except to read back an outcome or to follow a redirect: the caller retries, because only it
 //!   knows which requests are still wanted.
-//! * Every call is one round trip where the server allows it; `docs/backends.md` states the number.
+//! * Every call is one round trip where the server allows it; `docs/development/servers.md` states the number.
 
 use std::{future::Future, pin::Pin, sync::Arc, time::Duration};
 
@@ -130,7 +130,7 @@ pub struct Attempt {
 pub struct Place {
     /// How long the caller has waited so far. The queue is ordered by the server's clock less this age, so that a place
     /// that is requested late still counts from the caller's arrival. A backend whose queue cannot be backdated uses
-    /// the order of the requests, and `docs/backends.md` says so.
+    /// the order of the requests, and its page in `docs/backends` says so.
     pub age: Duration,
     /// How long the place lasts without another request: the place of a dead sidecar must not block the queue.
     pub keep: Duration,

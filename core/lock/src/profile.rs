@@ -1,6 +1,7 @@
 //! The properties of each kind of backend.
 //!
-//! This is their only source: the backends, the bounds of a `LockPolicy` and the table in `docs/backends.md` follow from it.
+//! This is their only source: the backends, the bounds of a `LockPolicy` and the tables in `docs/backends.md` and
+//! `docs/guarantees.md` follow from it.
 
 use std::{fmt, time::Duration};
 
@@ -78,7 +79,7 @@ impl Profile {
     pub const REDLOCK: Self = Self {
         name: "redlock",
         is_queued: false,
-        exception: "a majority loses its data, or a clock jumps ahead",
+        exception: "nodes lose their data, or a clock jumps ahead",
         ..Self::REDIS
     };
     /// `PostgreSQL`, in both modes.
@@ -92,7 +93,7 @@ impl Profile {
     pub const ETCD: Self = Self {
         name: "etcd",
         min_ttl: Ttl::nearest(Duration::from_secs(1)),
-        exception: "its keys are edited or deleted by hand",
+        exception: "its keys are edited or deleted, or a restore is not detected",
         expiry: Expiry::Observed,
         ..Self::POSTGRES
     };
@@ -149,8 +150,8 @@ impl fmt::Display for Class {
 impl fmt::Display for Expiry {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Self::Ttl => "at its ttl",
-            Self::Observed => "a ttl after others see it",
+            Self::Ttl => "after the ttl",
+            Self::Observed => "after another pod has waited a ttl",
         })
     }
 }

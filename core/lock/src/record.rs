@@ -10,7 +10,7 @@
 //! its process, its [pulse], and then lives as long as that does.
 //!
 //! # Format
-//! JSON, see `docs/backends.md`. A record of a newer [`FORMAT`] is refused and never rewritten. Unknown fields are kept.
+//! JSON, see `docs/development/servers.md`. A record of a newer [`FORMAT`] is refused and never rewritten. Unknown fields are kept.
 
 use std::{sync::Arc, time::Duration};
 

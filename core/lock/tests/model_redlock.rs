@@ -5,7 +5,7 @@
 //! A tick is a second. A client asks the nodes one after another, in any order, and decides at any later time.
 //!
 //! In two variants the checker must find two believers: a node that counts at once after its restart, and a node whose
-//! clock jumps ahead (Redlock does not survive this, as `docs/backends.md` says).
+//! clock jumps ahead (Redlock does not survive this, as `docs/backends/redlock.md` says).
 
 #![allow(clippy::unwrap_used, clippy::panic, reason = "a test program")]
 

@@ -1,105 +1,76 @@
-//! Generates the tables of `docs/backends.md` from the profiles of the backends and from the rules of a policy.
+//! Generates the tables of `docs/backends.md` and `docs/guarantees.md` from the profiles of the backends and from the rules
+//! of a policy, and checks the policies on the pages.
 
 use std::path::Path;
 
 use pawl_crds::{LockPolicy, parse, validate};
 use pawl_lock::profile::Profile;
 
-/// The kinds of servers, by the name of their example: the section about each, its name and its profile.
-const SERVERS: [(&str, &str, &str, Profile); 11] = [
-    ("memory", "memory", "`memory`", Profile::MEMORY),
-    ("redis", "redis", "`redis`", Profile::REDIS),
-    (
-        "redis-sentinel",
-        "sentinel",
-        "`redis`, Sentinel",
-        Profile::REDIS_SENTINEL,
-    ),
-    (
-        "redis-cluster",
-        "cluster",
-        "`redis`, Cluster",
-        Profile::REDIS_CLUSTER,
-    ),
-    ("redlock", "redlock", "`redlock`", Profile::REDLOCK),
-    (
-        "postgres",
-        "postgres",
-        "`postgres`, `Advisory`",
-        Profile::POSTGRES,
-    ),
-    (
-        "postgres-row",
-        "postgres",
-        "`postgres`, `Row`",
-        Profile::POSTGRES,
-    ),
-    ("etcd", "etcd", "`etcd`", Profile::ETCD),
-    ("zookeeper", "zookeeper", "`zookeeper`", Profile::ZOOKEEPER),
-    (
-        "kubernetes",
-        "kubernetes",
-        "`kubernetes`",
-        Profile::KUBERNETES,
-    ),
-    ("bucket", "bucket", "`bucket`", Profile::BUCKET),
+/// The kinds of servers: the name of the example, the set-up if the profile has several, and the profile.
+const SERVERS: [(&str, &str, Profile); 10] = [
+    ("postgres", "", Profile::POSTGRES),
+    ("etcd", "", Profile::ETCD),
+    ("zookeeper", "", Profile::ZOOKEEPER),
+    ("kubernetes", "", Profile::KUBERNETES),
+    ("bucket", "", Profile::BUCKET),
+    ("redis", "", Profile::REDIS),
+    ("redis-sentinel", ", Sentinel", Profile::REDIS_SENTINEL),
+    ("redis-cluster", ", Cluster", Profile::REDIS_CLUSTER),
+    ("redlock", "", Profile::REDLOCK),
+    ("memory", "", Profile::MEMORY),
 ];
 const START: &str = "<!-- Made from the profiles of the backends by the test `definition`; PAWL_BLESS=1 renews it. -->\n\n";
 const END: &str = "\n<!-- The end of what is made. -->\n";
 
-/// The page with the tables as they should be.
-pub(crate) fn page(page: &str) -> String {
-    let (before, rest) = page
-        .split_once(START)
-        .expect("the page has the start of the tables");
-    let (_, after) = rest
-        .split_once(END)
-        .expect("the page has the end of the tables");
-    format!("{before}{START}{}{END}{after}", tables())
+/// A file of the repository.
+fn read(path: &str) -> String {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
+    std::fs::read_to_string(root.join(path)).unwrap()
 }
 
-fn tables() -> String {
-    let mut properties = vec![
-        "| backend | class | order | shortest ttl | a dead sidecar's hold ends | round trips |"
-            .to_owned(),
-        "|---|---|---|---|---|---|".to_owned(),
+/// The page with `table` between its markers.
+pub(crate) fn page(path: &str, table: &[String]) -> String {
+    let page = read(path);
+    let (before, rest) = page.split_once(START).expect(START);
+    let (_, after) = rest.split_once(END).expect(END);
+    format!("{before}{START}{}\n{END}{after}", table.join("\n"))
+}
+
+/// The lines of the table that compares the backends.
+pub(crate) fn properties() -> Vec<String> {
+    let mut table = vec![
+        "| backend | class | order | shortest ttl | a dead sidecar's key is free |".to_owned(),
+        "|---|---|---|---|---|".to_owned(),
     ];
-    let mut exceptions = vec![
-        String::new(),
-        "| backend | a key has one exclusive holder, unless |".to_owned(),
-        "|---|---|".to_owned(),
-    ];
-    for (example, section, name, profile) in SERVERS {
-        let policy = example_of(example);
-        let chosen = policy
-            .spec
-            .backend
-            .chosen()
-            .expect("a valid policy has a backend");
-        assert_eq!(chosen.kind().as_str(), profile.name, "{example}");
-        let orders = orders(&policy);
-        assert_eq!(orders.contains("Fifo"), profile.is_queued, "{example}");
-        let ttl = pawl_crds::ApiDuration::from_millis(profile.min_ttl.as_millis().into());
-        let name = format!("[{name}](#{section})");
+    for (example, setup, profile) in SERVERS {
         let Profile {
+            name,
             class,
             expiry,
-            round_trips,
-            exception,
             ..
         } = profile;
-        properties.push(format!(
-            "| {name} | {class} | {orders} | {ttl} | {expiry} | {round_trips} |"
-        ));
-        exceptions.push(format!("| {name} | {exception} |"));
+        let policy = parse(&read(&format!("docs/examples/{example}.yaml"))).unwrap();
+        let chosen = policy.spec.backend.chosen().unwrap();
+        assert_eq!(chosen.kind().as_str(), name, "{example}");
+        let orders = orders(&policy);
+        assert_eq!(orders.contains("Fifo"), profile.is_queued, "{example}");
+        if setup.is_empty() && profile != Profile::MEMORY {
+            let ttl = pawl_crds::ApiDuration::from_millis(profile.min_ttl.as_millis().into());
+            table.push(format!(
+                "| [`{name}`](backends/{name}.md) | {class} | {orders} | {ttl} | {expiry} |"
+            ));
+        }
     }
-    properties.append(&mut exceptions);
-    properties.join("\n") + "\n"
+    table
 }
 
-fn example_of(name: &str) -> LockPolicy {
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("../docs/examples/{name}.yaml"));
-    parse(&std::fs::read_to_string(path).unwrap()).unwrap()
+/// The lines of the table of the events that give a key to two holders.
+pub(crate) fn exceptions() -> Vec<String> {
+    let head = ["| backend | a key has one holder, unless |", "|---|---|"];
+    let rows = SERVERS.map(|(_, setup, profile)| {
+        format!("| `{}`{setup} | {} |", profile.name, profile.exception)
+    });
+    head.map(String::from).into_iter().chain(rows).collect()
 }
 
 /// The values of `acquire.order` that the policy may have.
@@ -114,14 +85,31 @@ fn orders(policy: &LockPolicy) -> String {
     orders.join(", ")
 }
 
-/// The README names each backend with its class.
-pub(crate) fn check_readme(readme: &str) {
-    for (.., profile) in SERVERS {
-        let start = format!("| `{}`", profile.name);
-        let row = readme
-            .lines()
-            .find(|line| line.starts_with(&start))
-            .expect(profile.name);
-        assert!(row.contains(&format!("| {} |", profile.class)), "{row}");
+/// The policies of the README and of the page of each backend are valid. Those pages leave out the head of the document.
+#[test]
+fn the_policies_on_the_pages_are_valid() {
+    const HEAD: &str = "apiVersion: pawl.dev/v1alpha1\nkind: LockPolicy\n";
+    let pages = SERVERS
+        .into_iter()
+        .filter(|(_, setup, profile)| setup.is_empty() && *profile != Profile::MEMORY)
+        .map(|(.., profile)| format!("docs/backends/{}.md", profile.name));
+    for path in pages.chain(["README.md".to_owned()]) {
+        let page = read(&path);
+        let policies: Vec<String> = page
+            .split("```yaml\n")
+            .skip(1)
+            .filter_map(|rest| rest.split("```").next())
+            .filter_map(|block| {
+                if block.starts_with("spec:") {
+                    Some(format!("{HEAD}metadata: {{name: page}}\n{block}"))
+                } else {
+                    block.starts_with(HEAD).then(|| block.to_owned())
+                }
+            })
+            .collect();
+        assert!(!policies.is_empty(), "{path} has no policy");
+        for policy in policies {
+            parse(&policy).unwrap_or_else(|error| panic!("{path}: {error}\n{policy}"));
+        }
     }
 }

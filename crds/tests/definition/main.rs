@@ -67,10 +67,12 @@ fn golden_the_reference_matches_the_types() {
 
 #[test]
 fn golden_the_tables_of_backends_match_their_profiles() {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
-    let page = std::fs::read_to_string(folder.join("docs/backends.md")).unwrap();
-    golden("../docs/backends.md", &backends::page(&page));
-    backends::check_readme(&std::fs::read_to_string(folder.join("README.md")).unwrap());
+    for (path, table) in [
+        ("docs/backends.md", backends::properties()),
+        ("docs/guarantees.md", backends::exceptions()),
+    ] {
+        golden(&format!("../{path}"), &backends::page(path, &table));
+    }
 }
 
 #[test]

@@ -17,7 +17,7 @@
 //! # Limits
 //! There is no queue: places serve notifications only, so [`Order::Fifo`] is refused at admission. The class is
 //! `BestEffort`: a node whose clock jumps ahead ends holds early, and may seem to run for longer than it does. See
-//! `docs/backends.md`.
+//! `docs/backends/redlock.md`.
 //!
 //! [`Order::Fifo`]: pawl_lock::lease::Order::Fifo
 

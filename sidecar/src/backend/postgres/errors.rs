@@ -44,7 +44,7 @@ pub(super) enum Failure {
     /// The tables are missing, and this role may not create them.
     #[error(
         "the schema \"{schema}\" is missing, and this role may not create it: have an administrator run the SQL \
-         in docs/backends.md (Postgres), then GRANT this role its use"
+         in docs/backends/postgres.md, then GRANT this role its use"
     )]
     NoSchema {
         /// The schema's name.
@@ -228,7 +228,7 @@ fn explain(error: &tokio_postgres::Error) -> String {
         }
         SqlState::INVALID_CATALOG_NAME => "there is no such database",
         SqlState::INSUFFICIENT_PRIVILEGE => {
-            "this role may not use Pawl's schema, tables or functions: see docs/backends.md (Postgres) for the GRANTs"
+            "this role may not use Pawl's schema, tables or functions: see docs/backends/postgres.md for the GRANTs"
         }
         SqlState::UNDEFINED_TABLE
         | SqlState::UNDEFINED_FUNCTION

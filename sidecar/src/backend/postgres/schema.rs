@@ -121,7 +121,7 @@ mod tests {
 
     #[test]
     fn the_documents_have_what_an_administrator_needs() {
-        let docs = include_str!("../../../../docs/backends.md");
+        let docs = include_str!("../../../../docs/backends/postgres.md");
         assert!(docs.contains(&grants_sql(&SchemaName::default(), "app")));
         assert!(docs.contains("cat tables.sql epochs.sql helpers.sql calls.sql upkeep.sql | psql"));
     }

@@ -208,15 +208,15 @@ impl Failure {
             "PAWLFORMAT" | "WRONGTYPE" => not_applied(
                 Config,
                 "the Redis server has a value of an unknown format under the name of this lock, and it is left unchanged: run one \
-                 version of Pawl in all sidecars that share the key, or stop the program that wrote it and delete it (\"What is \
-                 stored\" in docs/backends.md has the names)",
+                 version of Pawl in all sidecars that share the key, or stop the program that wrote it and delete it (\"Names\" \
+                 in docs/backends/redis.md has them)",
             )
             .map(|failure| failure.with_reason(reasons::VERSION_UNSUPPORTED)),
             // A script may fail at a forbidden command after earlier ones had their effect.
             code if code == "NOPERM" || is_forbidden_in_script(error) => Some(Self::new(
                 Config,
                 Outcome::Unknown,
-                "the Redis user lacks permissions that locks need: grant it ~pawl:* &pawl:* +@all, or see docs/backends.md",
+                "the Redis user lacks permissions that locks need: grant it ~pawl:* &pawl:* +@all, or see docs/backends/redis.md",
             )),
             _ if error.kind() == ErrorKind::AuthenticationFailed => not_applied(
                 Config,

@@ -22,7 +22,7 @@ async fn calls(server: &EtcdServer) -> usize {
     usize::try_from(sum).unwrap()
 }
 
-/// The cost of a lock for a fresh key is that of `docs/backends.md`.
+/// The cost of a lock for a fresh key is that of `docs/development/servers.md`.
 #[tokio::test]
 async fn a_cold_cycle_is_two_calls() {
     const CYCLES: usize = 50;

@@ -1,4 +1,4 @@
-//! Tests of the number of requests to the API server. `docs/backends.md` has the same numbers.
+//! Tests of the number of requests to the API server. `docs/development/servers.md` has the same numbers.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -90,7 +90,7 @@ async fn requests_are_few() {
     );
 }
 
-/// The cost of a lock is that of `docs/backends.md`.
+/// The cost of a lock is that of `docs/development/servers.md`.
 #[tokio::test]
 async fn a_cycle_is_two_requests() {
     const CYCLES: usize = 10;

@@ -371,7 +371,7 @@ fn a_batch_of_renewals_reads_only_its_own_rows() {
     assert!(read <= 2 * HOLDS, "{read} rows were read");
 }
 
-/// The cost of a lock for a fresh key is that of `docs/backends.md`.
+/// The cost of a lock for a fresh key is that of `docs/development/servers.md`.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_cold_cycle_is_two_round_trips() {
     let near = PostgresServer::start(PostgresOptions::default());

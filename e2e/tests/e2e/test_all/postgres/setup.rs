@@ -183,7 +183,10 @@ async fn a_role_without_rights_works_on_a_schema_made_for_it() {
     };
     let error = fails(as_app(PostgresMode::Row), Category::Config).await;
     assert!(error.to_string().contains("\"team_locks\""), "{error}");
-    assert!(error.to_string().contains("docs/backends.md"), "{error}");
+    assert!(
+        error.to_string().contains("docs/backends/postgres.md"),
+        "{error}"
+    );
     let sql = schema_sql(&schema);
     for _ in 0..2 {
         server.sql(&sql);

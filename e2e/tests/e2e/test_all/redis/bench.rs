@@ -74,14 +74,14 @@ pub(crate) fn login(username: Option<&'static str>, password: &'static str) -> C
     })
 }
 
-/// The rights of the user that `docs/backends.md` shows with this one among them.
+/// The rights of the user that `docs/backends/redis.md` shows with this one among them.
 pub(crate) fn documented_rights(with: &str) -> &'static str {
-    let mut rules = include_str!("../../../../../docs/backends.md")
+    let mut rules = include_str!("../../../../../docs/backends/redis.md")
         .lines()
         .filter_map(|line| line.trim().strip_prefix("ACL SETUSER pawl on >PASSWORD "));
     rules
         .find(|rules| rules.contains(with))
-        .expect("docs/backends.md shows the user that Pawl needs")
+        .expect("docs/backends/redis.md shows the user that Pawl needs")
 }
 
 pub(crate) fn key() -> Key {

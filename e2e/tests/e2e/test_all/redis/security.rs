@@ -252,7 +252,7 @@ async fn a_server_with_a_password_wants_one() {
     take(&with_password(server.url(), None, &right), &attempt()).await;
 }
 
-/// A user that may do what `docs/backends.md` says and nothing else can lock; one that may not is told so by `check`,
+/// A user that may do what `docs/backends/redis.md` says and nothing else can lock; one that may not is told so by `check`,
 /// before a lock is tried.
 #[tokio::test]
 async fn permissions_are_looked_at_before_a_lock_is_tried() {

@@ -264,7 +264,7 @@ async fn tokens_climb_across_a_deletion_and_a_restore() {
     }
 }
 
-/// The cost of a lock is that of `docs/backends.md`.
+/// The cost of a lock is that of `docs/development/servers.md`.
 #[tokio::test]
 async fn a_cycle_costs_a_few_round_trips() {
     let scope = scope();
