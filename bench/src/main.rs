@@ -40,9 +40,9 @@ struct Arguments {
 
 #[derive(Subcommand)]
 enum Role {
-    /// Puts the results into docs/performance.md. Rows without a new result keep their figures.
+    /// Puts the results into docs/performance.md and docs/development/measurements.md. Rows without a new result keep their figures.
     Publish {
-        /// The directory with the page.
+        /// The directory with the pages.
         #[arg(long, default_value = "docs")]
         docs: PathBuf,
     },

@@ -1,4 +1,4 @@
-//! The results as a file, and their way into `docs/performance.md`.
+//! The results as a file, and their way into the pages in `docs`.
 
 use std::{collections::BTreeMap, fs, io::ErrorKind, path::Path};
 
@@ -10,7 +10,15 @@ use crate::{Error, table};
 /// The name of the file with the results.
 pub const FILE: &str = "bench.json";
 
-/// These enclose the generated part of the page.
+type Table = fn(&Results) -> String;
+
+/// The pages in `docs`, and the table of each.
+const PAGES: [(&str, Table); 2] = [
+    ("performance.md", table::ten),
+    ("development/measurements.md", table::whole),
+];
+
+/// These enclose the generated part of a page.
 const START: &str = "<!-- bench -->\n";
 const END: &str = "<!-- end -->";
 
@@ -68,25 +76,29 @@ impl Results {
     }
 }
 
-/// Puts the results in `from` into the table of the page in `docs`. Rows that were not measured keep their figures.
+/// Puts the results in `from` into the tables of the pages in `docs`. Rows that were not measured keep their figures.
 pub fn publish(from: &Path, docs: &Path) -> Result<(), Error> {
     let new = Results::read(from)?;
     if new.figures.is_empty() {
         return Err(format!("no results in {}: run `make bench` first", from.display()).into());
     }
-    let (folder, page) = (docs.join("performance"), docs.join("performance.md"));
+    let folder = docs.join("performance");
     let mut published = Results::read(&folder)?;
     published.machine = new.machine;
     published.figures.extend(new.figures);
-    fs::write(&page, render(&fs::read_to_string(&page)?, &published)?)?;
+    for (page, table) in PAGES {
+        let page = docs.join(page);
+        let made = render(&fs::read_to_string(&page)?, &table(&published))?;
+        fs::write(&page, made)?;
+    }
     published.write(&folder)
 }
 
-fn render(page: &str, results: &Results) -> Result<String, Error> {
+fn render(page: &str, table: &str) -> Result<String, Error> {
     let missing = || format!("the page needs the lines {START} and {END}");
     let (before, rest) = page.split_once(START).ok_or_else(missing)?;
     let (_, after) = rest.split_once(END).ok_or_else(missing)?;
-    Ok([before, START, &table::whole(results), END, after].concat())
+    Ok([before, START, table, END, after].concat())
 }
 
 #[cfg(test)]
@@ -94,23 +106,30 @@ mod tests {
     use super::*;
 
     #[test]
-    fn golden_the_page_has_the_published_results() {
+    fn golden_the_pages_have_the_published_results() {
         let docs = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs");
         let results = Results::read(&docs.join("performance")).unwrap();
-        let page = fs::read_to_string(docs.join("performance.md")).unwrap();
-        let made = render(&page, &results).unwrap();
-        if std::env::var_os("PAWL_BLESS").is_some() {
-            return fs::write(docs.join("performance.md"), made).unwrap();
+        for (name, table) in PAGES {
+            let page = fs::read_to_string(docs.join(name)).unwrap();
+            let made = render(&page, &table(&results)).unwrap();
+            if std::env::var_os("PAWL_BLESS").is_some() {
+                fs::write(docs.join(name), made).unwrap();
+            } else {
+                assert!(made == page, "renew docs/{name} with PAWL_BLESS=1");
+            }
         }
-        assert!(made == page, "renew docs/performance.md with PAWL_BLESS=1");
     }
 
     #[test]
     fn publishing_some_rows_keeps_the_others() {
         let (run, docs) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
-        let page = docs.path().join("performance.md");
-        fs::create_dir(docs.path().join("performance")).unwrap();
-        fs::write(&page, format!("a\n{START}old\n{END}\nb")).unwrap();
+        for folder in ["performance", "development"] {
+            fs::create_dir(docs.path().join(folder)).unwrap();
+        }
+        let [short, page] = PAGES.map(|(name, _)| docs.path().join(name));
+        for page in [&short, &page] {
+            fs::write(page, format!("a\n{START}old\n{END}\nb")).unwrap();
+        }
         assert!(publish(run.path(), docs.path()).is_err());
         for (id, value) in [("ready", 7.0), ("program", 8.0), ("ready", 9.0)] {
             let figures = [(id.to_owned(), Figure::new(value, ""))].into();
@@ -118,6 +137,7 @@ mod tests {
             Results { machine, figures }.write(run.path()).unwrap();
             publish(run.path(), docs.path()).unwrap();
         }
+        assert!(fs::read_to_string(short).unwrap().contains("| 9 ms |"));
         let text = fs::read_to_string(page).unwrap();
         assert!(
             text.contains("| 9 ms |") && text.contains("| 8 MB |"),

@@ -1,4 +1,4 @@
-//! The one table of results: its rows, their bounds, and its text.
+//! The table of results: its rows, their bounds, and its text; and ten of its rows for users.
 
 use std::fmt::Write as _;
 
@@ -50,6 +50,36 @@ const ROWS: [Row; 30] = [
     ("ready", "Ready after the start", " ms", AtMost(20.0)),
     ("program", "Size of the program", " MB", Unbounded),
 ];
+
+/// The rows for users: their ids, and descriptions that need no other page.
+#[rustfmt::skip]
+const TEN: [(&str, &str); 10] = [
+    ("go-cold", "A cycle on a local Redis, from Go"),
+    ("go-repeated", "The same key again"),
+    ("far-cold", "A cycle on a Redis 1 ms away"),
+    ("redis-handover", "From a release to a waiter in another pod, on Redis"),
+    ("one-sidecar", "Throughput of 64 callers, on Redis"),
+    ("advisory-cold", "A cycle on Postgres, against an advisory lock"),
+    ("etcd-cold", "A cycle on etcd"),
+    ("zookeeper-cold", "A cycle on ZooKeeper"),
+    ("memory-0", "Resident memory of an idle sidecar"),
+    ("ready", "From the start of a sidecar until it is ready"),
+];
+
+/// The rows for users as Markdown, without bounds.
+pub fn ten(results: &Results) -> String {
+    let mut text = "| | result | details |\n|---|---|---|\n".to_owned();
+    for (id, what) in TEN {
+        let row = ROWS.into_iter().find(|row| row.0 == id);
+        if let Some(((_, _, unit, _), figure)) = row.zip(results.figures.get(id)) {
+            // A third part is the range of a ratio.
+            let sides: Vec<&str> = figure.details.split("; ").take(2).collect();
+            let (value, sides) = (number(figure.value), sides.join("; "));
+            let _ = writeln!(text, "| {what} | {value}{unit} | {sides} |");
+        }
+    }
+    text + "\nThe machine: " + &results.machine + ".\n"
+}
 
 /// All rows as Markdown.
 pub fn whole(results: &Results) -> String {
@@ -115,6 +145,13 @@ mod tests {
         assert!(shown("redis-cold", 1.2).contains("**missed**"));
         assert!(shown("redis-cold", f64::NAN).contains("**missed**"));
         assert!(shown("one-sidecar", 2.1).contains("| ≥ 2.2x | **missed** |"));
+    }
+
+    #[test]
+    fn the_rows_for_users_are_rows_of_the_table() {
+        for (id, _) in TEN {
+            assert!(ROWS.iter().any(|row| row.0 == id), "{id}");
+        }
     }
 
     #[test]
