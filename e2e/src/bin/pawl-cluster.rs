@@ -72,7 +72,10 @@ async fn act(layout: &Layout, action: Action) -> Result<()> {
             Ok(())
         }
         Action::LoadImage { archive } => images::load(layout, &archive),
-        Action::Images => images::provide(layout, &images::Image::ALL),
+        Action::Images => {
+            images::provide(layout, &images::Image::ALL)?;
+            images::name_as_public(layout)
+        }
         Action::Archives => {
             for archive in images::build_all(layout)? {
                 println!("{}", archive.display());
