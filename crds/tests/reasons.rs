@@ -84,15 +84,16 @@ fn each_reason_is_declared_emitted_and_documented() {
         emitted, declared,
         "the emitted reasons and those declared in crds/src/conditions.rs"
     );
-    let read = |page: &str| fs::read_to_string(root().join("docs").join(page)).unwrap();
-    let status = read("status.md");
-    let (_, section) = status.split_once("\n## Reasons\n").unwrap();
+    let page = fs::read_to_string(root().join("docs/troubleshooting.md")).unwrap();
+    let (_, section) = page.split_once("\n## Reasons\n").unwrap();
     let (section, _) = section.split_once("\n## ").unwrap();
-    let word = Regex::new(r"^\| `([A-Za-z]+)` \|").unwrap();
-    let rows = section.lines().filter_map(|line| word.captures(line));
-    let documented: BTreeSet<_> = rows.map(|row| row[1].to_owned()).collect();
+    let names = section
+        .lines()
+        .filter_map(|line| line.strip_prefix("- ")?.split_once(": "))
+        .flat_map(|(names, _)| names.split(", "));
+    let documented: BTreeSet<_> = names.map(|name| name.replace('`', "")).collect();
     assert_eq!(
         documented, declared,
-        "the reasons in the table of docs/status.md and the declared ones"
+        "the reasons in docs/troubleshooting.md and the declared ones"
     );
 }

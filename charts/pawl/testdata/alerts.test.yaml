@@ -33,7 +33,7 @@ tests:
               description: >-
                 3 leases of the policy payments in shop ended in five minutes without their holder's will (expired). The backend
                 redis did not answer in time, forgot them, or a sidecar stood still.
-              runbook_url: https://github.com/pawl-dev/pawl/blob/main/docs/alerts.md#pawlleaseslost
+              runbook_url: https://github.com/pawl-dev/pawl/blob/main/docs/troubleshooting.md#pawlleaseslost
       - alertname: PawlLeasesLost
         eval_time: 10m
         exp_alerts: *PawlLeasesLost
@@ -67,7 +67,7 @@ tests:
               description: >-
                 Leases of the policy payments in shop ended at a limit (max_hold): applications die, hang, or work longer than
                 the policy lets them.
-              runbook_url: https://github.com/pawl-dev/pawl/blob/main/docs/alerts.md#pawlleasesoverrun
+              runbook_url: https://github.com/pawl-dev/pawl/blob/main/docs/troubleshooting.md#pawlleasesoverrun
       - alertname: PawlLeasesOverrun
         eval_time: 20m
         exp_alerts: *PawlLeasesOverrun
@@ -97,7 +97,7 @@ tests:
               description: >-
                 4 fencing tokens of the policy payments in shop were not the newest in 15 minutes. Nothing was damaged; holders
                 write after they have lost their lock.
-              runbook_url: https://github.com/pawl-dev/pawl/blob/main/docs/alerts.md#pawlstalewritesrefused
+              runbook_url: https://github.com/pawl-dev/pawl/blob/main/docs/troubleshooting.md#pawlstalewritesrefused
       - alertname: PawlStaleWritesRefused
         eval_time: 20m
         exp_alerts: *PawlStaleWritesRefused
@@ -129,7 +129,7 @@ tests:
             exp_annotations:
               summary: Nobody gets a lock of shop/payments
               description: 3 callers have waited for locks of the policy payments in shop for ten minutes, and none was granted.
-              runbook_url: https://github.com/pawl-dev/pawl/blob/main/docs/alerts.md#pawlwaitersstuck
+              runbook_url: https://github.com/pawl-dev/pawl/blob/main/docs/troubleshooting.md#pawlwaitersstuck
       - alertname: PawlWaitersStuck
         eval_time: 30m30s
         exp_alerts: *PawlWaitersStuck
@@ -159,7 +159,7 @@ tests:
               description: >-
                 Sidecars refuse requests for locks of the policy payments in shop with 429, because too many keys are held or
                 too many callers wait.
-              runbook_url: https://github.com/pawl-dev/pawl/blob/main/docs/alerts.md#pawllimitreached
+              runbook_url: https://github.com/pawl-dev/pawl/blob/main/docs/troubleshooting.md#pawllimitreached
 
       - alertname: PawlLimitReached
         eval_time: 17m
@@ -189,7 +189,7 @@ tests:
             exp_annotations:
               summary: Calls to the backend of shop/payments fail
               description: 10% of the calls to redis for the policy payments in shop fail.
-              runbook_url: https://github.com/pawl-dev/pawl/blob/main/docs/alerts.md#pawlbackendfailing
+              runbook_url: https://github.com/pawl-dev/pawl/blob/main/docs/troubleshooting.md#pawlbackendfailing
       - alertname: PawlBackendFailing
         eval_time: 23m
         exp_alerts: []
@@ -230,7 +230,7 @@ tests:
               description: >-
                 Nearly all calls to postgres for the policy payments in shop fail: no lock is given, and those that are held end
                 with their ttl.
-              runbook_url: https://github.com/pawl-dev/pawl/blob/main/docs/alerts.md#pawlbackenddown
+              runbook_url: https://github.com/pawl-dev/pawl/blob/main/docs/troubleshooting.md#pawlbackenddown
       - alertname: PawlBackendDown
         eval_time: 9m30s
         exp_alerts: *PawlBackendDown
@@ -263,7 +263,7 @@ tests:
               description: >-
                 redis refuses the policy payments in shop, or is refused (config): a password, a certificate, a right or a
                 setting. The condition BackendReady of the policy names it.
-              runbook_url: https://github.com/pawl-dev/pawl/blob/main/docs/alerts.md#pawlbackendmisconfigured
+              runbook_url: https://github.com/pawl-dev/pawl/blob/main/docs/troubleshooting.md#pawlbackendmisconfigured
       - alertname: PawlBackendMisconfigured
         eval_time: 30m
         exp_alerts: *PawlBackendMisconfigured
@@ -303,7 +303,7 @@ tests:
               description: >-
                 One in a hundred calls to redis for the policy payments in shop takes longer than 2.485s. Renewals that come
                 late cost leases.
-              runbook_url: https://github.com/pawl-dev/pawl/blob/main/docs/alerts.md#pawlbackendslow
+              runbook_url: https://github.com/pawl-dev/pawl/blob/main/docs/troubleshooting.md#pawlbackendslow
 
       - alertname: PawlBackendSlow
         eval_time: 39m30s
@@ -334,7 +334,7 @@ tests:
               summary: A sidecar refused a policy in shop
               description: >-
                 The sidecar of a in shop read a policy that it cannot use and goes on with the last good one.
-              runbook_url: https://github.com/pawl-dev/pawl/blob/main/docs/alerts.md#pawlpolicyrefused
+              runbook_url: https://github.com/pawl-dev/pawl/blob/main/docs/troubleshooting.md#pawlpolicyrefused
       - alertname: PawlPolicyRefused
         eval_time: 15m
         exp_alerts: *PawlPolicyRefused
@@ -369,7 +369,7 @@ tests:
               summary: Sidecars serve different versions of shop/payments
               description: >-
                 For five minutes the sidecars of shop have not agreed on the generation of the policy payments; the newest is 5.
-              runbook_url: https://github.com/pawl-dev/pawl/blob/main/docs/alerts.md#pawlpolicynotpropagated
+              runbook_url: https://github.com/pawl-dev/pawl/blob/main/docs/troubleshooting.md#pawlpolicynotpropagated
 
       - alertname: PawlPolicyNotPropagated
         eval_time: 30m
@@ -401,7 +401,7 @@ tests:
               description: >-
                 No operator has been scraped for five minutes. Locks go on, but pods that ask for a sidecar cannot be created
                 and policies are not brought to anybody.
-              runbook_url: https://github.com/pawl-dev/pawl/blob/main/docs/alerts.md#pawloperatordown
+              runbook_url: https://github.com/pawl-dev/pawl/blob/main/docs/troubleshooting.md#pawloperatordown
       - alertname: PawlOperatorDown
         eval_time: 59m30s
         exp_alerts: *PawlOperatorDown
@@ -427,7 +427,7 @@ tests:
               summary: 0 operators of Pawl in pawl-system lead
               description: >-
                 One operator has to lead, and 0 do. Without a leader no policy gets a status or reaches a pod.
-              runbook_url: https://github.com/pawl-dev/pawl/blob/main/docs/alerts.md#pawloperatorleaders
+              runbook_url: https://github.com/pawl-dev/pawl/blob/main/docs/troubleshooting.md#pawloperatorleaders
       - alertname: PawlOperatorLeaders
         eval_time: 31m
         exp_alerts: *PawlOperatorLeaders
@@ -453,7 +453,7 @@ tests:
               summary: 2 operators of Pawl in pawl-system lead
               description: >-
                 One operator has to lead, and 2 do. Without a leader no policy gets a status or reaches a pod.
-              runbook_url: https://github.com/pawl-dev/pawl/blob/main/docs/alerts.md#pawloperatorleaders
+              runbook_url: https://github.com/pawl-dev/pawl/blob/main/docs/troubleshooting.md#pawloperatorleaders
       - alertname: PawlOperatorLeaders
         eval_time: 25m
         exp_alerts: *PawlOperatorLeaders2
@@ -483,7 +483,7 @@ tests:
               description: >-
                 The operator in pawl-system sees 2 pods that name a policy and were created without a sidecar. Their
                 applications cannot lock. The condition Propagated of the policy names them.
-              runbook_url: https://github.com/pawl-dev/pawl/blob/main/docs/alerts.md#pawlsidecarsmissing
+              runbook_url: https://github.com/pawl-dev/pawl/blob/main/docs/troubleshooting.md#pawlsidecarsmissing
       - alertname: PawlSidecarsMissing
         eval_time: 26m30s
         exp_alerts: *PawlSidecarsMissing
@@ -513,7 +513,7 @@ tests:
               description: >-
                 a in pawl-system serves the webhook with a certificate that was not renewed. When it ends, pods that ask for a
                 sidecar cannot be created.
-              runbook_url: https://github.com/pawl-dev/pawl/blob/main/docs/alerts.md#pawlcertificateexpiring
+              runbook_url: https://github.com/pawl-dev/pawl/blob/main/docs/troubleshooting.md#pawlcertificateexpiring
       - alertname: PawlCertificateExpiring
         eval_time: 15m30s
         exp_alerts: []

@@ -1,4 +1,4 @@
-//! A sidecar's report on its policies, read from its `/status` (`docs/status.md`).
+//! A sidecar's report on its policies, read from its `/status` (`docs/development/operator.md`).
 //!
 //! A pod may answer anything, so its report is not trusted: it affects only what the status says of this pod, texts
 //! are cut to what a condition may hold, and unknown fields are ignored.

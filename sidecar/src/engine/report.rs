@@ -1,4 +1,4 @@
-//! The content of `/status` and `/readyz`. `docs/status.md` is its reference; the operator reads it.
+//! The content of `/status` and `/readyz`. `docs/development/operator.md` describes it; the operator reads it.
 
 use std::{collections::BTreeMap, rc::Rc, sync::Arc};
 

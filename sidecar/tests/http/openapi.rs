@@ -46,21 +46,19 @@ fn every_code_is_in_the_specification_and_nothing_else() {
 }
 
 #[test]
-fn every_code_is_explained_with_its_status_and_title_and_nothing_else() {
+fn every_code_is_explained_with_its_status_and_nothing_else() {
     let text = fs::read_to_string(root().join("docs/errors.md")).unwrap();
-    let sections: BTreeMap<&str, &str> = text
-        .split("\n## ")
-        .skip(1)
-        .map(|section| section.split_once('\n').unwrap())
+    let explained: BTreeMap<&str, u16> = text
+        .lines()
+        .filter_map(|line| line.strip_prefix("- **")?.split_once("`: "))
+        .map(|(head, _)| head.split_once("** `").unwrap())
+        .map(|(status, code)| (code, status.parse().unwrap()))
         .collect();
-    let known: BTreeSet<&str> = Code::ALL.iter().map(|code| code.as_str()).collect();
-    assert_eq!(sections.keys().copied().collect::<BTreeSet<_>>(), known);
-    for code in Code::ALL {
-        let section = sections[code.as_str()];
-        let first = format!("**{}** {}.\n", code.status().as_u16(), code.title());
-        assert!(section.starts_with(&first), "{}: {section}", code.as_str());
-        assert!(section.contains("*What to do:*"), "{}", code.as_str());
-    }
+    let known: BTreeMap<&str, u16> = Code::ALL
+        .iter()
+        .map(|code| (code.as_str(), code.status().as_u16()))
+        .collect();
+    assert_eq!(explained, known);
 }
 
 #[test]

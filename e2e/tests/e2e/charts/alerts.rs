@@ -74,7 +74,7 @@ fn each_rule_has_a_fault_and_a_silence() {
 /// Every rule has a section in the documentation, and uses only documented metrics.
 #[test]
 fn each_rule_is_explained_and_asks_for_metrics_that_are_documented() {
-    let explained = read(&root().join("docs/alerts.md"));
+    let explained = read(&root().join("docs/troubleshooting.md"));
     let metrics = read(&root().join("docs/metrics.md"));
     let mut names = Vec::new();
     for rule in rules() {
@@ -83,14 +83,14 @@ fn each_rule_is_explained_and_asks_for_metrics_that_are_documented() {
             .expect("a rule has a name")
             .to_owned();
         assert!(
-            explained.contains(&format!("\n## {name}\n")),
-            "{name} is not in docs/alerts.md"
+            explained.contains(&format!("\n### {name}\n")),
+            "{name} is not in docs/troubleshooting.md"
         );
         let link = rule["annotations"]["runbook_url"]
             .as_str()
             .unwrap_or_default();
         assert!(
-            link.ends_with(&format!("/docs/alerts.md#{}", name.to_lowercase())),
+            link.ends_with(&format!("/docs/troubleshooting.md#{}", name.to_lowercase())),
             "{link}"
         );
         assert!(
@@ -107,11 +107,11 @@ fn each_rule_is_explained_and_asks_for_metrics_that_are_documented() {
         }
         names.push(name);
     }
-    let sections = explained.matches("\n## Pawl").count();
+    let sections = explained.matches("\n### Pawl").count();
     assert_eq!(
         sections,
         names.len(),
-        "docs/alerts.md tells of a rule that is not there"
+        "docs/troubleshooting.md tells of a rule that is not there"
     );
 }
 
