@@ -4,41 +4,36 @@
 # Values that a parent chart shares with all of its charts. Other keys are ignored.
 # @schema {"additionalProperties":true}
 global:
-  # Registry that replaces the one in the repository of each image, such as `registry.example.org/mirror`. For clusters that pull from a mirror.
+  # Replaces the registry of each image, such as `registry.example.org/mirror`.
   # @schema {"pattern":"^[^\\s/][^\\s]*$|^$"}
   imageRegistry: ""
 
-# Used instead of the chart's name in the names of all objects.
+# Replaces the chart's name in the names of objects.
 # @schema {"maxLength":40}
 nameOverride: ""
-# Used instead of the release's name in the names of all objects. With the release name `pawl` they are `pawl-operator`,
-# `pawl-webhook` and `00-pawl-inject`.
+# Replaces the release's name in the names of objects, such as `pawl` in `pawl-operator`.
 # @schema {"maxLength":40}
 fullnameOverride: ""
 # Labels that every object gets, beside `app.kubernetes.io/*`.
 # @schema {"type":"object","additionalProperties":{"type":"string"}}
 commonLabels: {}
-# Secrets with credentials for the registry, such as `[{name: registry}]`. They are for the operator's pod; those of the
-# sidecar's image are in `sidecar.imagePullSecrets`.
+# Pull secrets for the operator's image, such as `[{name: registry}]`.
 # @schema {"type":"array","items":{"type":"object","additionalProperties":false,"required":["name"],"properties":{"name":{"type":"string"}}}}
 imagePullSecrets: []
 
 # The definition of LockPolicy.
 crds:
-  # Whether the chart has the CustomResourceDefinition. It is a template, so `helm upgrade` upgrades it. Set it to false
-  # in all releases but one of a cluster, or when somebody else applies `crds/lockpolicies.pawl.dev.yaml`.
+  # Whether the chart installs and upgrades it. Set it to false in all releases of a cluster but one, or if you apply it
+  # yourself.
   enabled: true
-  # Whether `helm uninstall` leaves the definition in the cluster. Deleting it deletes every LockPolicy, and the
-  # sidecars of pods that still run lose their policies.
+  # Whether `helm uninstall` keeps it. Deleting it deletes every LockPolicy.
   keep: true
 
-# Namespaces that the operator serves: policies there are reconciled and pods there are injected. Empty means all. With
-# namespaces named, it gets a Role in each of them instead of a ClusterRole; they must exist.
+# The namespaces that the operator serves; they must exist. Empty means all.
 # @schema {"type":"array","maxItems":100,"uniqueItems":true,"items":{"type":"string","pattern":"^[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?$"}}
 watchNamespaces: []
 
-# Whether the cluster is OpenShift, which chooses users and groups of pods itself and refuses others: `true`, `false` or `auto`, which
-# looks for its API. They are then left out of the operator's pods and of injected sidecars.
+# Whether OpenShift chooses the users and groups of pods: `true`, `false`, or `auto`, which looks for its API.
 # @schema {"type":["boolean","string"],"enum":[true,false,"auto"]}
 openshift: auto
 
@@ -57,19 +52,17 @@ sidecar:
     # When the kubelet pulls it.
     # @schema {"enum":["Always","IfNotPresent","Never"]}
     pullPolicy: IfNotPresent
-  # Secrets with credentials for its registry, such as `[{name: registry}]`. Injected pods get them in addition to their own; each
-  # namespace needs a Secret of that name.
+  # Pull secrets that injected pods get beside their own. Each namespace needs a Secret of that name.
   # @schema {"type":"array","items":{"type":"object","additionalProperties":false,"required":["name"],"properties":{"name":{"type":"string"}}}}
   imagePullSecrets: []
-  # Which log lines it writes: `error`, `warn`, `info`, `debug`, `trace`, or a list such as `info,pawl_sidecar=debug`.
+  # Its log level: `error`, `warn`, `info`, `debug`, `trace`, or a list such as `info,pawl_sidecar=debug`.
   # @schema {"minLength":1}
   logLevel: info
-  # Further environment variables of its container, such as `OTEL_EXPORTER_OTLP_ENDPOINT`. They replace those of the same name that the
-  # webhook sets.
+  # Further environment variables, such as `OTEL_EXPORTER_OTLP_ENDPOINT`. They replace the webhook's own.
   # @schema {"type":"array","items":{"type":"object","required":["name"]}}
   extraEnv: []
-  # Its resources, where neither the pod nor its policies name some: `cpu`, `memory` and `ephemeral-storage`. A namespace with a
-  # ResourceQuota wants those that the quota counts. A limit on `cpu` can cost leases: a sidecar that is throttled renews late.
+  # Its resources, unless the pod or its policies set them. A CPU limit can lose leases, because a throttled sidecar
+  # renews late.
   # @schema {"type":"object","additionalProperties":false,"properties":{"requests":{"type":"object"},"limits":{"type":"object"}}}
   resources:
     requests:
@@ -77,11 +70,11 @@ sidecar:
       memory: 32Mi
     limits:
       memory: 256Mi
-  # Whether service meshes leave connections to the backends' ports alone. For meshes whose proxy is an ordinary container; a pod
-  # can say otherwise by the annotation `pawl.dev/bypass-mesh`.
+  # Whether connections to the backends' ports bypass a service mesh. The annotation `pawl.dev/bypass-mesh` overrides
+  # it.
   bypassMesh: false
-  # Ports that your mesh leaves alone where no annotation says so, by the annotation that would replace them, such as
-  # `traffic.sidecar.istio.io/excludeInboundPorts: "9000"`. Pods get annotations that begin with these.
+  # Ports that your mesh excludes by default, by annotation, such as `traffic.sidecar.istio.io/excludeInboundPorts:
+  # "9000"`.
   # @schema {"type":"object","additionalProperties":{"type":"string"}}
   meshPorts: {}
 
@@ -100,14 +93,13 @@ operator:
     # When the kubelet pulls it.
     # @schema {"enum":["Always","IfNotPresent","Never"]}
     pullPolicy: IfNotPresent
-  # Pods of the operator. One of them, the leader, writes; all serve the webhook. While none runs, pods with the label
-  # `pawl.dev/inject` cannot be created, so with 1 they cannot be while its node is drained. Locks do not need the operator.
+  # Number of pods. While none runs, pods with the label `pawl.dev/inject` cannot be created.
   # @schema {"minimum":0,"maximum":10}
   replicas: 2
   # Format of log lines: `text` or `json`.
   # @schema {"enum":["text","json"]}
   logFormat: json
-  # Which log lines: `error`, `warn`, `info`, `debug`, `trace`, or a list such as `info,pawl_operator=debug`.
+  # Its log level, as for the sidecar.
   # @schema {"minLength":1}
   logLevel: info
   # Further arguments of `pawl-operator`.
@@ -116,7 +108,7 @@ operator:
   # Further environment variables of the container, such as `OTEL_EXPORTER_OTLP_ENDPOINT`.
   # @schema {"type":"array","items":{"type":"object","required":["name"]}}
   extraEnv: []
-  # Resources of the container. The operator stays below 30 MB with 500 policies.
+  # Resources of the container.
   # @schema {"type":"object","additionalProperties":true}
   resources:
     requests:
@@ -131,8 +123,7 @@ operator:
     rollingUpdate:
       maxSurge: 1
       maxUnavailable: 0
-  # How long a pod may take to end: the leader gives up its Lease at once, reviews are answered for 5 seconds more, until
-  # the nodes send none, and those that were begun are finished.
+  # How long a pod may take to end.
   # @schema {"minimum":1,"maximum":600}
   terminationGracePeriodSeconds: 30
   # Priority of the pods, such as `system-cluster-critical`.
@@ -153,8 +144,7 @@ operator:
   # Annotations of the Deployment.
   # @schema {"type":"object","additionalProperties":{"type":"string"}}
   annotations: {}
-  # Annotations of the pods. The default keeps Linkerd's proxy out: API servers could not reach the webhook through it where it asks
-  # for certificates of the mesh.
+  # Annotations of the pods. The default keeps Linkerd's proxy out, because API servers have no certificate of the mesh.
   # @schema {"type":"object","additionalProperties":{"type":"string"}}
   podAnnotations:
     linkerd.io/inject: disabled
@@ -178,12 +168,12 @@ operator:
     readOnlyRootFilesystem: true
     capabilities:
       drop: [ALL]
-  # Uses the network of the node. For clusters whose API server cannot reach pods, such as EKS with another CNI; then set
-  # `webhook.port` and `admin.port` to ports that are free on the nodes.
+  # Whether the pods use the node's network, for clusters whose API server cannot reach pods. Then choose a
+  # `webhook.port` and `admin.port` that are free on the nodes.
   hostNetwork: false
   # The pods' disruption budget, with more than one replica.
   podDisruptionBudget:
-    # Whether there is one. With one replica there never is: it would block the draining of its node.
+    # Whether it is made.
     enabled: true
     # How many pods may be down at a time, a number or a percentage.
     # @schema {"type":["integer","string"]}
@@ -199,21 +189,19 @@ serviceAccount:
   # @schema {"type":"object","additionalProperties":{"type":"string"}}
   annotations: {}
 
-# What the operator may do, and who may do what with policies.
+# Roles and bindings.
 rbac:
   # Whether the chart makes the operator's roles and bindings.
   create: true
-  # Whether the built-in roles `view`, `edit` and `admin` are extended by LockPolicy.
+  # Whether the built-in role `view` may read LockPolicies, and `edit` and `admin` may write them.
   aggregateToDefaultRoles: true
-  # Whether there is the ClusterRole `<release>-kubernetes-locks`, to be bound to the service accounts of pods whose
-  # policy has the backend `kubernetes`.
+  # Whether the chart makes the ClusterRole `<release>-kubernetes-locks`, which pods need for the backend `kubernetes`.
   kubernetesLocks: true
 
 # ValidatingAdmissionPolicies that narrow what RBAC cannot.
 admissionPolicies:
-  # Whether they are made: the operator may change nothing of a pod but two annotations, only of pods with the label; no
-  # ConfigMaps but its own; and who is bound to `<release>-kubernetes-locks` may write only Leases whose name starts with
-  # `pawl.`.
+  # Whether they are made. They confine the operator to its own ConfigMaps and two annotations of pods, and sidecars to
+  # Leases named `pawl.*`.
   enabled: true
 
 # The webhook that puts the sidecar into pods.
@@ -221,8 +209,8 @@ webhook:
   # Port that the pods listen on.
   # @schema {"minimum":1024,"maximum":65535}
   port: 8443
-  # What happens to a pod with the label `pawl.dev/inject` while the webhook does not answer: `Fail` refuses it, `Ignore`
-  # lets it run without a lock. Other pods are never looked at.
+  # While the webhook does not answer, `Fail` refuses pods with the label `pawl.dev/inject`, and `Ignore` starts them
+  # without a sidecar.
   # @schema {"enum":["Fail","Ignore"]}
   failurePolicy: Fail
   # How long the API server waits for an answer, in seconds.
@@ -237,8 +225,7 @@ webhook:
   annotations: {}
   # Where the certificate comes from.
   certificates:
-    # `self`: each pod makes its own and publishes its authority; nothing is stored, nothing to care for. `certManager`:
-    # cert-manager issues it. `secret`: a Secret of yours.
+    # `self`: each pod makes its own. `certManager`: cert-manager issues it. `secret`: you provide it.
     # @schema {"enum":["self","certManager","secret"]}
     mode: self
     # Mode `certManager`: what the Certificate asks for.
@@ -257,7 +244,7 @@ webhook:
       # Name of a Secret in the release's namespace with the keys `tls.crt` and `tls.key`, valid for
       # `<release>-webhook.<namespace>.svc`. It is read again when it changes.
       name: ""
-      # The authority that signed it, in PEM. Empty means that somebody else sets `caBundle`.
+      # The authority that signed it, in PEM. If it is empty, you must set the webhook's `caBundle`.
       caBundle: ""
 
 # The admin port of the operator: `/livez`, `/readyz`, `/metrics`.
@@ -269,8 +256,7 @@ admin:
   # @schema {"type":"object","additionalProperties":{"type":"string"}}
   serviceLabels: {}
 
-# Waits after `helm install` and `helm upgrade` until the API server reaches the webhook: a Job tries, by a dry run, to
-# create a pod with the label. `helm test` does the same.
+# A Job that makes `helm install` and `helm upgrade` wait until the API server reaches the webhook.
 startupCheck:
   # Whether the Job is there.
   enabled: true
@@ -289,11 +275,10 @@ startupCheck:
 networkPolicy:
   # Whether they are made.
   enabled: false
-  # Who may reach the webhook, as `from` of a NetworkPolicy. Empty means everybody: the API server has no label to select
-  # it by.
+  # The sources that may reach the webhook, as `from` of a NetworkPolicy. Empty means all.
   # @schema {"type":"array","items":{"type":"object"}}
   webhookFrom: []
-  # Who may reach the admin port, as `from` of a NetworkPolicy. Empty means everybody.
+  # The same for the admin port.
   # @schema {"type":"array","items":{"type":"object"}}
   adminFrom: []
   # Where the API server is, as `to` of a NetworkPolicy. Empty means everywhere, at `apiServerPorts`.
@@ -302,7 +287,7 @@ networkPolicy:
   # Ports of the API server.
   # @schema {"type":"array","minItems":1,"items":{"type":"integer","minimum":1,"maximum":65535}}
   apiServerPorts: [443, 6443]
-  # Further rules for outgoing connections, as `egress` of a NetworkPolicy, such as to the collector in `OTEL_EXPORTER_OTLP_ENDPOINT`.
+  # Further `egress` rules, for example to a telemetry collector.
   # @schema {"type":"array","items":{"type":"object"}}
   extraEgress: []
 
@@ -316,7 +301,7 @@ metrics:
     # Its labels, by which a Prometheus selects it.
     # @schema {"type":"object","additionalProperties":{"type":"string"}}
     labels: {}
-    # How often it is scraped. Empty means as Prometheus is set.
+    # The scrape interval. Empty means that of Prometheus.
     interval: ""
   # A PodMonitor for the sidecars, in all namespaces that are served.
   podMonitor:
@@ -326,9 +311,9 @@ metrics:
     # Its labels, by which a Prometheus selects it.
     # @schema {"type":"object","additionalProperties":{"type":"string"}}
     labels: {}
-    # How often sidecars are scraped. Empty means as Prometheus is set.
+    # The scrape interval. Empty means that of Prometheus.
     interval: ""
-  # Alert rules. docs/alerts.md tells what each means and what to do.
+  # Alert rules. docs/troubleshooting.md explains each.
   prometheusRule:
     # Whether they are made: `true`, `false` or `auto`.
     # @schema {"type":["boolean","string"],"enum":[true,false,"auto"]}
@@ -349,7 +334,6 @@ metrics:
     # @schema {"type":"object","additionalProperties":{"type":"string"}}
     annotations: {}
 
-# Further objects that belong to the release, such as a LockPolicy or a NetworkPolicy. Each is an object, or a text that may use templates
-# and the values.
+# Further objects of the release, such as a LockPolicy. Each is an object, or a text that may use templates.
 # @schema {"type":"array","items":{"type":["object","string"]}}
 extraObjects: []

@@ -34,7 +34,7 @@ pub struct Acquire {
     /// How long an acquire waits in the queue when the caller does not say. 0s to maxWait. Default 0s: it is answered
     /// at once.
     pub wait: ApiDuration,
-    /// Longest wait that a caller may ask for. 0s to 1h. Default 1m.
+    /// Longest wait that a caller without an event stream may ask for. 0s to 1h. Default 1m.
     pub max_wait: ApiDuration,
     /// Which waiter gets the key next: Fifo (first come, first served, across all pods) or Any (fastest: waiters of the
     /// holding pod may pass others, up to 16 times in a row). redlock has no queue across its nodes and needs Any.

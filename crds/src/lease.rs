@@ -26,8 +26,8 @@ pub enum Renew {
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 pub struct Lease {
     /// Time to live of a lease when the caller does not say: after a crash of the holder the key is free again this
-    /// long after the last renewal. 100ms to 1h, at most maxTtl. Some backends have a higher minimum: etcd 1s,
-    /// kubernetes 5s. Default 10s.
+    /// long after the last renewal. 100ms to 1h, at most maxTtl. Some backends have a higher minimum: etcd and
+    /// zookeeper 1s, kubernetes and bucket 5s. Default 10s.
     pub ttl: ApiDuration,
     /// Longest time to live that a caller may ask for. ttl to 1h. Default 5m.
     pub max_ttl: ApiDuration,

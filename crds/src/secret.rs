@@ -22,8 +22,8 @@ pub struct SecretRef {
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct Tls {
-    /// Secret whose key `ca.crt` contains the trusted authorities (PEM, one or more certificates). Absent: the public
-    /// web authorities. Reloaded when it changes.
+    /// Secret whose key `ca.crt` contains the trusted authorities (PEM, one or more certificates). Absent: the default
+    /// authorities, which are the system's, or else those of the public web. Reloaded when it changes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ca_secret_ref: Option<SecretRef>,
     /// Secret whose keys `tls.crt` and `tls.key` contain the client certificate and its key (PEM). Absent: no client

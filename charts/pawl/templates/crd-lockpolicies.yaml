@@ -69,7 +69,7 @@ spec:
                 properties:
                   maxWait:
                     default: 1m
-                    description: Longest wait that a caller may ask for. 0s to 1h. Default 1m.
+                    description: Longest wait that a caller without an event stream may ask for. 0s to 1h. Default 1m.
                     maxLength: 28
                     minLength: 2
                     pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
@@ -182,10 +182,10 @@ spec:
                         pattern: ^[A-Za-z0-9_-]+$
                         type: string
                       tls:
-                        description: 'TLS to the server. Absent: https:// verifies against the public web authorities.'
+                        description: 'TLS to the server. Absent: https:// verifies against the default authorities.'
                         properties:
                           caSecretRef:
-                            description: 'Secret whose key ca.crt contains the trusted authorities (PEM, one or more certificates). Absent: the public web authorities. Reloaded when it changes.'
+                            description: 'Secret whose key ca.crt contains the trusted authorities (PEM, one or more certificates). Absent: the default authorities, which are the system''s, or else those of the public web. Reloaded when it changes.'
                             properties:
                               name:
                                 description: 'Name of the Secret, in the policy''s own namespace. 1 to 253 characters. Without a cluster the name is not used: the sidecar reads the files in its directory of secrets.'
@@ -274,10 +274,10 @@ spec:
                         type: array
                         x-kubernetes-list-type: set
                       tls:
-                        description: TLS to the members; it needs https:// endpoints. https:// without it verifies against the public web authorities.
+                        description: TLS to the members; it needs https:// endpoints. https:// without it verifies against the default authorities.
                         properties:
                           caSecretRef:
-                            description: 'Secret whose key ca.crt contains the trusted authorities (PEM, one or more certificates). Absent: the public web authorities. Reloaded when it changes.'
+                            description: 'Secret whose key ca.crt contains the trusted authorities (PEM, one or more certificates). Absent: the default authorities, which are the system''s, or else those of the public web. Reloaded when it changes.'
                             properties:
                               name:
                                 description: 'Name of the Secret, in the policy''s own namespace. 1 to 253 characters. Without a cluster the name is not used: the sidecar reads the files in its directory of secrets.'
@@ -366,7 +366,7 @@ spec:
                         description: 'TLS to the server, verified in full. Absent: plain text. Not with a Unix socket.'
                         properties:
                           caSecretRef:
-                            description: 'Secret whose key ca.crt contains the trusted authorities (PEM, one or more certificates). Absent: the public web authorities. Reloaded when it changes.'
+                            description: 'Secret whose key ca.crt contains the trusted authorities (PEM, one or more certificates). Absent: the default authorities, which are the system''s, or else those of the public web. Reloaded when it changes.'
                             properties:
                               name:
                                 description: 'Name of the Secret, in the policy''s own namespace. 1 to 253 characters. Without a cluster the name is not used: the sidecar reads the files in its directory of secrets.'
@@ -538,10 +538,10 @@ spec:
                           reason: FieldValueForbidden
                           rule: self.nodes.all(x, !x.matches('(?i)^([a-z]+://([^/@]*@)?([^/@]*,)?)?(169[.]254[.]|100[.]100[.]100[.]200([,:/]|$)|metadata[.]goog|instance-data[.]ec2[.]internal|\\[fe[89ab][0-9a-f]:|\\[fd00:ec2:|\\[64:ff9b:|\\[[0:]*:ffff:|\\[[0:]*:a9fe:)'))
                       tls:
-                        description: TLS to the server. It needs a rediss:// URL; rediss:// without it verifies against the public web authorities.
+                        description: TLS to the server. It needs a rediss:// URL; rediss:// without it verifies against the default authorities.
                         properties:
                           caSecretRef:
-                            description: 'Secret whose key ca.crt contains the trusted authorities (PEM, one or more certificates). Absent: the public web authorities. Reloaded when it changes.'
+                            description: 'Secret whose key ca.crt contains the trusted authorities (PEM, one or more certificates). Absent: the default authorities, which are the system''s, or else those of the public web. Reloaded when it changes.'
                             properties:
                               name:
                                 description: 'Name of the Secret, in the policy''s own namespace. 1 to 253 characters. Without a cluster the name is not used: the sidecar reads the files in its directory of secrets.'
@@ -653,10 +653,10 @@ spec:
                         type: array
                         x-kubernetes-list-type: atomic
                       tls:
-                        description: TLS to every node; it needs rediss:// URLs. rediss:// without it verifies against the public web authorities.
+                        description: TLS to every node; it needs rediss:// URLs. rediss:// without it verifies against the default authorities.
                         properties:
                           caSecretRef:
-                            description: 'Secret whose key ca.crt contains the trusted authorities (PEM, one or more certificates). Absent: the public web authorities. Reloaded when it changes.'
+                            description: 'Secret whose key ca.crt contains the trusted authorities (PEM, one or more certificates). Absent: the default authorities, which are the system''s, or else those of the public web. Reloaded when it changes.'
                             properties:
                               name:
                                 description: 'Name of the Secret, in the policy''s own namespace. 1 to 253 characters. Without a cluster the name is not used: the sidecar reads the files in its directory of secrets.'
@@ -755,10 +755,10 @@ spec:
                         type: array
                         x-kubernetes-list-type: set
                       tls:
-                        description: 'TLS to the servers; their addresses then have the secureClientPort. Empty: it verifies against the public web authorities. Absent: plain text.'
+                        description: 'TLS to the servers; their addresses then have the secureClientPort. Empty: it verifies against the default authorities. Absent: plain text.'
                         properties:
                           caSecretRef:
-                            description: 'Secret whose key ca.crt contains the trusted authorities (PEM, one or more certificates). Absent: the public web authorities. Reloaded when it changes.'
+                            description: 'Secret whose key ca.crt contains the trusted authorities (PEM, one or more certificates). Absent: the default authorities, which are the system''s, or else those of the public web. Reloaded when it changes.'
                             properties:
                               name:
                                 description: 'Name of the Secret, in the policy''s own namespace. 1 to 253 characters. Without a cluster the name is not used: the sidecar reads the files in its directory of secrets.'
@@ -915,7 +915,7 @@ spec:
                     type: string
                   ttl:
                     default: 10s
-                    description: 'Time to live of a lease when the caller does not say: after a crash of the holder the key is free again this long after the last renewal. 100ms to 1h, at most maxTtl. Some backends have a higher minimum: etcd 1s, kubernetes 5s. Default 10s.'
+                    description: 'Time to live of a lease when the caller does not say: after a crash of the holder the key is free again this long after the last renewal. 100ms to 1h, at most maxTtl. Some backends have a higher minimum: etcd and zookeeper 1s, kubernetes and bucket 5s. Default 10s.'
                     maxLength: 28
                     minLength: 2
                     pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$

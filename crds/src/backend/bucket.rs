@@ -32,7 +32,7 @@ pub struct Bucket {
     /// storage account and its key (Azure). Absent: the pod's own identity. Re-read when it changes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub credentials_secret_ref: Option<SecretRef>,
-    /// TLS to the server. Absent: https:// verifies against the public web authorities.
+    /// TLS to the server. Absent: https:// verifies against the default authorities.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tls: Option<Tls>,
 }

@@ -23,7 +23,7 @@ pub struct Etcd {
     /// Secret whose keys username and password are used to log in. Absent: none. Re-read when it changes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub credentials_secret_ref: Option<SecretRef>,
-    /// TLS to the members; it needs https:// endpoints. https:// without it verifies against the public web authorities.
+    /// TLS to the members; it needs https:// endpoints. https:// without it verifies against the default authorities.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tls: Option<Tls>,
 }

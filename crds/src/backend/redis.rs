@@ -55,7 +55,7 @@ pub struct Redis {
     /// changes.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub credentials_secret_ref: Option<SecretRef>,
-    /// TLS to the server. It needs a rediss:// URL; rediss:// without it verifies against the public web authorities.
+    /// TLS to the server. It needs a rediss:// URL; rediss:// without it verifies against the default authorities.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub tls: Option<Tls>,
     /// How many replicas must confirm a lock (WAIT) before it is granted; with fewer it is taken back and refused with 503.

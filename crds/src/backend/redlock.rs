@@ -28,7 +28,7 @@ pub struct Redlock {
     /// password. Re-read when it changes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub credentials_secret_ref: Option<SecretRef>,
-    /// TLS to every node; it needs rediss:// URLs. rediss:// without it verifies against the public web authorities.
+    /// TLS to every node; it needs rediss:// URLs. rediss:// without it verifies against the default authorities.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tls: Option<Tls>,
     /// How long each node keeps the last fencing token of a key after the key's last use, as redis.keepTokens does. 2h to 720h.

@@ -27,7 +27,7 @@ pub struct Zookeeper {
     /// Secret whose keys username and password are used to log in (digest). Absent: none. Re-read when it changes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub credentials_secret_ref: Option<SecretRef>,
-    /// TLS to the servers; their addresses then have the secureClientPort. Empty: it verifies against the public web
+    /// TLS to the servers; their addresses then have the secureClientPort. Empty: it verifies against the default
     /// authorities. Absent: plain text.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tls: Option<Tls>,

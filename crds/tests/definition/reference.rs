@@ -1,21 +1,15 @@
 //! Generates `docs/policy.md` from the schema.
 
-use std::fmt::Write;
+use std::{collections::BTreeMap, fmt::Write};
 
 use serde_json::Value;
 
 const OPENING: &str = "\
 <!-- Made from the types in crds/src; the test `definition` of pawl-crds renews it with PAWL_BLESS=1. -->
-# LockPolicy reference
+# LockPolicy
 
-`apiVersion: pawl.dev/v1alpha1`, `kind: LockPolicy`, namespaced, short name `lp`. The same document is applied with
-`kubectl` and put as a file into the sidecar's directory of policies; both refuse the same documents. `kubectl explain
-lockpolicy.spec` shows these texts too.
-
-A file may leave out `metadata.namespace` (it is `default` then), and its `status` is not looked at. A file holds one
-document of at most 64 KiB, YAML or JSON, in which no field is there twice.
-
-The smallest policy:
+A policy says where locks are stored, how long they last and which keys are allowed. `kubectl explain lockpolicy.spec` shows the same
+texts, and [examples](examples) has a policy for each backend. The smallest one:
 
 ```yaml
 apiVersion: pawl.dev/v1alpha1
@@ -28,93 +22,88 @@ spec:
       url: redis://redis:6379/0
 ```
 
-Durations are [Gateway-API durations](https://gateway-api.sigs.k8s.io/geps/gep-2257/): one to four numbers with a unit of
-`h`, `m`, `s` or `ms`, such as `250ms`, `10s` or `1h30m`. `null` means the same as leaving the field out. Unknown fields
-are refused (by `kubectl` and by strict clients; the API server drops them for others).
+The name has 1 to 63 lower-case letters, digits and hyphens. Durations have the units `h`, `m`, `s` and `ms`, as in `1h30m`. An address must not
+contain a password, and must not be link-local or a metadata service. `redis` has exactly one of `url`, `sentinel` and `cluster`.
+A refusal names the field and what to write.
+
+A change reaches running pods without a restart, with [a few exceptions](injection.md#when-changes-take-effect). To change the server or
+`keys.prefix`, see [Move a policy](move-a-policy.md).
 ";
 
-const CHANGES: &str = "\
-## Changing a policy
-
-A change is live within seconds, without a restart. Leases that run keep their terms until their next renewal.
-
-To **move the keys**, that is to change the backend, its server, its schema or `keys.prefix`, is another matter. Sidecars read a
-change at different times, and until the last one has read it, one key can have two holders: one at each server.
-
-- With `purpose: Efficiency` the change is made. Each sidecar waits for its leases at the old server, for one minute at most, and
-  then uses the new one. Expect two holders of a key until `Propagated` is true again.
-- With `purpose: Correctness`, before the change or after it, it is refused. Credentials, TLS, times, and some of the addresses of
-  one cluster can be changed.
-
-To move the keys of a policy for `Correctness`, delete it and create it anew. The operator holds the new policy back until no bound
-sidecar shows the old one in its `/status`, nor a lease or hold of it, and until the old `lease.maxTtl` has passed since a bound pod
-ended. Meanwhile new locks are refused with 404, and the condition `Propagated` is `HeldBack` and names the pods.
-
-What is not protected:
-
-- A purpose that is changed first, and the backend in a second step.
-- Two policies with one `keys.prefix` at different servers.
-- A pod that was deleted with `kubectl delete --force`, if its node cannot be reached: its containers run on without end.
-- Files without an operator: a running sidecar keeps the policy that it serves and says so in its log, metric and `/status`, but
-  after a restart it cannot know what it served before. Take the file away from all sidecars, wait until none of them shows the
-  policy in `/status`, and then write the new file.
-";
-
-/// The start of a description of a field that this release does not support. The page leaves out such fields.
-const NOT_SERVED: &str = "Not served by this release.";
-/// The names of unsupported backends in messages of rules.
-const NOT_SERVED_NAMES: [&str; 0] = [];
-
-fn is_served(field: &Value) -> bool {
-    let about = field["description"].as_str().unwrap_or_default();
-    !about.starts_with(NOT_SERVED)
-}
+/// The fields of the types that occur in several places, by the title of their section.
+type Shared<'a> = BTreeMap<&'static str, &'a Value>;
 
 /// The whole page.
 pub(crate) fn page(root: &Value) -> String {
-    let mut page = format!("{OPENING}\n{CHANGES}");
-    section(&mut page, "spec", &root["properties"]["spec"]);
-    section(&mut page, "status", &root["properties"]["status"]);
-    page.push_str("\n## Rules\n\nChecks between fields, with the message of the refusal.\n\n");
-    page.push_str("| field | refusal |\n|---|---|\n");
-    rules(&mut page, "", root);
+    let (mut page, mut shared) = (OPENING.to_owned(), Shared::new());
+    section(&mut page, "spec", &root["properties"]["spec"], &mut shared);
+    for (title, schema) in shared.clone() {
+        write!(page, "\n## {title}\n").unwrap();
+        items(&mut page, schema, &mut shared);
+    }
+    let status = &root["properties"]["status"];
+    section(&mut page, "status", status, &mut shared);
     page
 }
 
-fn section(page: &mut String, path: &str, schema: &Value) {
-    let Some(fields) = schema["properties"].as_object() else {
-        return;
-    };
-    let required: Vec<_> = schema["required"]
-        .as_array()
-        .into_iter()
-        .flatten()
-        .collect();
-    let about = schema["description"].as_str().unwrap_or_default();
-    write!(
-        page,
-        "\n## {path}\n\n{about}\n\n| field | type | default | |\n|---|---|---|---|\n"
-    )
-    .unwrap();
-    for (name, field) in fields.iter().filter(|(_, field)| is_served(field)) {
-        let default = match &field["default"] {
-            Value::Null if required.contains(&&Value::from(name.as_str())) => "required".to_owned(),
-            Value::Null | Value::Object(_) => String::new(),
-            Value::String(text) if text.is_empty() => "empty".to_owned(),
-            Value::String(text) => format!("`{text}`"),
-            other => format!("`{other}`"),
-        };
-        let about = cell(field["description"].as_str().unwrap_or_default());
-        writeln!(page, "| `{name}` | {} | {default} | {about} |", kind(field)).unwrap();
+/// The title of the section of a field's type, if that type occurs in several places.
+fn shared_title(name: &str) -> Option<&'static str> {
+    match name {
+        "tls" => Some("TLS"),
+        "limits" | "requests" => Some("Amounts"),
+        _ => name.ends_with("SecretRef").then_some("Secret"),
     }
-    for (name, field) in fields.iter().filter(|(_, field)| is_served(field)) {
-        let below = if field["type"] == "array" {
-            &field["items"]
-        } else {
-            field
+}
+
+fn fields(schema: &Value) -> impl Iterator<Item = (&String, &Value)> {
+    schema["properties"].as_object().into_iter().flatten()
+}
+
+fn has_section(name: &str, field: &Value) -> bool {
+    field["type"] == "object" && shared_title(name).is_none()
+}
+
+fn section<'a>(page: &mut String, path: &str, schema: &'a Value, shared: &mut Shared<'a>) {
+    write!(page, "\n## {path}\n").unwrap();
+    if let Some(about) = schema["description"].as_str() {
+        writeln!(page, "{}", escaped(about)).unwrap();
+    }
+    items(page, schema, shared);
+    // The backends come last, because a reader needs only one of them.
+    let mut below: Vec<_> = fields(schema).collect();
+    below.sort_by_key(|(name, _)| *name == "backend");
+    for (name, field) in below {
+        if has_section(name, field) {
+            section(page, &format!("{path}.{name}"), field, shared);
+        } else if field["items"]["type"] == "object" {
+            section(page, &format!("{path}.{name}[]"), &field["items"], shared);
+        }
+    }
+}
+
+/// Lists the fields that have no section of their own.
+fn items<'a>(page: &mut String, schema: &'a Value, shared: &mut Shared<'a>) {
+    let listed = fields(schema).filter(|(name, field)| !has_section(name, field));
+    for (place, (name, field)) in listed.enumerate() {
+        let mut facts = match shared_title(name) {
+            Some(title) => {
+                let first = shared.entry(title).or_insert(field);
+                assert_eq!(first["properties"], field["properties"], "{name}");
+                format!("[{title}](#{})", title.to_lowercase())
+            }
+            None => kind(field),
         };
-        let brackets = if field["type"] == "array" { "[]" } else { "" };
-        section(page, &format!("{path}.{name}{brackets}"), below);
+        let mut required = schema["required"].as_array().into_iter().flatten();
+        if required.any(|required| required == name) {
+            facts.push_str(", required");
+        }
+        // Most descriptions name the default themselves, because `kubectl explain` does not show it.
+        let about = field["description"].as_str().unwrap_or_default();
+        if !field["default"].is_null() && !about.contains("Default") {
+            write!(facts, ", default `{}`", field["default"]).unwrap();
+        }
+        let gap = if place == 0 { "\n" } else { "" };
+        writeln!(page, "{gap}- `{name}` ({facts}): {}", escaped(about)).unwrap();
     }
 }
 
@@ -140,35 +129,9 @@ fn kind(field: &Value) -> String {
     }
 }
 
-fn rules(page: &mut String, path: &str, schema: &Value) {
-    for rule in schema["x-kubernetes-validations"]
-        .as_array()
-        .into_iter()
-        .flatten()
-    {
-        let field = format!("{path}{}", rule["fieldPath"].as_str().unwrap_or_default());
-        let field = if field.is_empty() {
-            ".metadata.name"
-        } else {
-            &field
-        };
-        let message = rule["message"].as_str().unwrap_or_default();
-        if NOT_SERVED_NAMES.iter().any(|name| message.contains(name)) {
-            continue;
-        }
-        let message = cell(message.trim_start_matches("metadata.name "));
-        writeln!(page, "| `{}` | {message} |", field.trim_start_matches('.')).unwrap();
-    }
-    let fields = schema["properties"].as_object().into_iter().flatten();
-    for (name, field) in fields.filter(|(_, field)| is_served(field)) {
-        rules(page, &format!("{path}.{name}"), field);
-    }
-}
-
-/// Text for a table cell, with escaped stars and bars.
-fn cell(text: &str) -> String {
-    text.replace('|', "\\|")
-        .replace('*', "\\*")
+/// Text in which Markdown finds no emphasis and no tags.
+fn escaped(text: &str) -> String {
+    text.replace('*', "\\*")
         .replace('_', "\\_")
         .replace('<', "&lt;")
 }

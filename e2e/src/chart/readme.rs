@@ -1,4 +1,4 @@
-//! Generates the table of values in a chart's `README.md`.
+//! Generates the list of values in a chart's `README.md`.
 
 use std::fmt::Write as _;
 
@@ -6,13 +6,13 @@ use serde_json::Value;
 
 use super::values::Field;
 
-/// The marker before the table.
+/// The marker before the list.
 pub const BEGIN: &str =
     "<!-- Made from values.yaml by the test `charts`; PAWL_BLESS=1 renews it. -->";
-/// The marker after the table.
+/// The marker after the list.
 pub const END: &str = "<!-- End of what is made. -->";
 
-/// The page with a renewed table.
+/// The page with a renewed list.
 ///
 /// # Panics
 /// If the page lacks the markers.
@@ -21,64 +21,32 @@ pub fn with_values(page: &str, fields: &[Field]) -> String {
         .split_once(BEGIN)
         .expect("the page has a place for the values");
     let (_, after) = rest.split_once(END).expect("the place ends");
-    format!("{before}{BEGIN}\n{}{END}{after}", table(fields))
+    format!("{before}{BEGIN}\n{}{END}{after}", list(fields))
 }
 
-fn table(fields: &[Field]) -> String {
-    let mut text = String::new();
-    let mut last_was_group = true;
-    for (place, field) in fields.iter().enumerate() {
-        let name = field.path.join(".");
-        if field.is_group {
-            write!(text, "\n### {name}\n{}\n\n", field.text).expect("a string takes all");
-            head(&mut text);
-        } else {
-            let parent = &field.path[..field.path.len() - 1];
-            let above = place.checked_sub(1).map(|above| &fields[above]);
-            let is_first = above.is_none_or(|above| {
-                let group = if above.is_group {
-                    &above.path[..]
-                } else {
-                    &above.path[..above.path.len() - 1]
-                };
-                group != parent
-            });
-            if is_first {
-                // After a nested group, the fields of the outer one continue.
-                let title = if parent.is_empty() {
-                    "General".to_owned()
-                } else {
-                    format!("{}, continued", parent.join("."))
-                };
-                write!(text, "\n### {title}\n\n").expect("a string takes all");
-                head(&mut text);
-            }
-            let default = shown(&field.default);
-            writeln!(text, "| `{name}` | {default} | {} |", cell(&field.text))
-                .expect("a string takes all");
+/// The values outside of groups come first. Each outer group has a heading, and each inner one an item.
+fn list(fields: &[Field]) -> String {
+    let mut fields: Vec<&Field> = fields.iter().collect();
+    fields.sort_by_key(|field| field.is_group || field.path.len() > 1);
+    let mut text = "\n".to_owned();
+    for field in fields {
+        let (name, about) = (field.path.join("."), &field.text);
+        let indent = "  ".repeat(field.path.len().saturating_sub(2));
+        match (field.is_group, field.path.len()) {
+            (true, 1) => writeln!(text, "\n### {name}\n{about}\n"),
+            (true, _) => writeln!(text, "{indent}- **{name}**: {about}"),
+            (false, _) => writeln!(text, "{indent}- `{name}`{}: {about}", shown(&field.default)),
         }
-        last_was_group = field.is_group;
+        .expect("a string takes all");
     }
-    assert!(!last_was_group, "the last group is empty");
-    // Removes the empty table of a group that contains only groups.
-    text.replace(&format!("{HEAD}\n###"), "###") + "\n"
+    text + "\n"
 }
 
-const HEAD: &str = "| value | default | |\n|---|---|---|\n";
-
-fn head(text: &mut String) {
-    text.push_str(HEAD);
-}
-
-fn cell(text: &str) -> String {
-    text.replace('|', "\\|")
-}
-
-fn shown(value: &Value) -> String {
-    match value {
+fn shown(default: &Value) -> String {
+    match default {
         Value::String(text) if text.is_empty() => String::new(),
-        Value::String(text) => format!("`{}`", cell(text)),
-        value => format!("`{}`", cell(&value.to_string())),
+        Value::String(text) => format!(" (`{text}`)"),
+        value => format!(" (`{value}`)"),
     }
 }
 
@@ -87,26 +55,13 @@ mod tests {
     use super::{super::values::read, *};
 
     #[test]
-    fn every_value_is_a_row_in_the_table_of_its_group() {
+    fn every_value_is_an_item_below_its_group() {
         let fields = read(
-            "# First.\na: 1\n# Group.\ng:\n  # Inner.\n  i:\n    # Deep.\n    d: x\n  # Later.\n  l: []\n",
+            "# Group.\ng:\n  # Inner.\n  i:\n    # Deep.\n    d: x\n  # Later.\n  l: []\n# Alone.\na: 1\n",
         );
         let page = with_values(&format!("head\n{BEGIN}\nold\n{END}\ntail\n"), &fields);
-        assert!(page.starts_with("head\n") && page.ends_with("tail\n") && !page.contains("old"));
-        for line in [
-            "### General",
-            "| `a` | `1` | First. |",
-            "### g\nGroup.\n",
-            "### g.i\nInner.\n",
-            "| `g.i.d` | `x` | Deep. |",
-            "### g, continued",
-            "| `g.l` | `[]` | Later. |",
-        ] {
-            assert!(page.contains(line), "{line:?} is missing in\n{page}");
-        }
-        assert!(
-            !page.contains("|---|---|---|\n\n###"),
-            "an empty table in\n{page}"
-        );
+        let list = "- `a` (`1`): Alone.\n\n### g\nGroup.\n\n\
+                    - **g.i**: Inner.\n  - `g.i.d` (`x`): Deep.\n- `g.l` (`[]`): Later.\n";
+        assert_eq!(page, format!("head\n{BEGIN}\n\n{list}\n{END}\ntail\n"));
     }
 }
