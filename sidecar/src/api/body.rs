@@ -157,7 +157,7 @@ fn example(field: &str) -> &'static str {
         "maxHold" => r#""1m""#,
         "owner" => r#""orders-7""#,
         "keep" => r#""24h""#,
-        "mode" => r#""exclusive""#,
+        "mode" => r#""shared""#,
         "renew" => r#""auto""#,
         "bind" => r#""process""#,
         "events" => r#""last""#,

@@ -77,6 +77,9 @@ pub enum EngineError {
         /// Its mark.
         mark: Mark,
     },
+    /// Shared holders can neither mark a run nor keep a key closed.
+    #[error("once and minHold need the mode exclusive; leave out mode")]
+    NotExclusive,
     /// Only the lease of a run can be marked as done.
     #[error("done=true needs a lease from /v1/once; release this one without it")]
     NotOnce,
@@ -169,9 +172,6 @@ pub enum FieldProblem {
     /// A key is named twice.
     #[error("names a key twice")]
     Duplicate,
-    /// Shared holders can neither mark a run nor keep a key closed.
-    #[error("must be exclusive for once, and with minHold")]
-    Shared,
     /// A fencing token is larger than those of all grants.
     #[error("is larger than every token that can have been granted")]
     NeverGranted,

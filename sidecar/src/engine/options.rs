@@ -72,12 +72,7 @@ impl Options {
                 settings.max_ttl.as_duration(),
             )?,
             (Mode::Shared, None) if self.keep.is_none() => Duration::ZERO,
-            (Mode::Shared, _) => {
-                return Err(EngineError::Invalid {
-                    field: "mode",
-                    problem: FieldProblem::Shared,
-                });
-            }
+            (Mode::Shared, _) => return Err(EngineError::NotExclusive),
         };
         Ok(Times {
             ttl: ttl.max(Ttl::nearest(min_hold)),

@@ -10,7 +10,7 @@ use pawl_lock::{
 
 use super::bench::{Answer, Bench, Gate, now, on_bench, settings, turns, wait};
 use crate::{
-    engine::{EngineError, FieldProblem, Limit, Options},
+    engine::{EngineError, Limit, Options},
     metrics::Operation,
 };
 
@@ -50,6 +50,7 @@ async fn is_held(bench: &Bench, name: &str) -> bool {
 fn waiters_here_and_elsewhere_find_the_run_done_until_its_mark_ends() {
     on_bench(SPEC, async |one| {
         let (two, _task) = beside(&one, SPEC);
+        turns().await;
         let run = one.try_now("a", once(0)).unwrap();
         assert!(matches!(
             one.try_now("a", once(0)),
@@ -63,14 +64,20 @@ fn waiters_here_and_elsewhere_find_the_run_done_until_its_mark_ends() {
             .finish(&run.lease_id)
             .await
             .expect("the call can be repeated");
-        for answer in futures::future::join_all(waiters).await {
+        let answers = futures::future::join_all(waiters);
+        let answers = tokio::time::timeout(Duration::from_secs(10), answers).await;
+        for answer in answers.expect("no waiter needs the clock") {
             let token = run.grants[0].token;
             assert!(matches!(answer, Err(EngineError::Done { mark, .. }) if mark.token == token));
         }
         turns().await;
         assert_eq!(one.holders("a").await, 0, "the key is not retained");
 
-        let plain = two.grant("a");
+        let plain = two.begin("a", Options::default()).unwrap();
+        let plain = tokio::time::timeout(Duration::from_secs(10), plain)
+            .await
+            .unwrap()
+            .unwrap();
         one.leap(Duration::from_secs(1));
         assert!(matches!(
             one.try_now("a", once(0)),
@@ -196,26 +203,17 @@ fn marks_are_bounded_until_they_end() {
 fn times_and_modes_that_do_not_fit_are_refused() {
     on_bench(SPEC, async |bench| {
         let keep = Some(Duration::from_hours(721));
-        let mode = Mode::Shared;
         for (options, wrong) in [
             (Options { keep, ..once(0) }, "keep"),
             (min_hold(301), "minHold"),
-            (Options { mode, ..once(0) }, "mode"),
-            (
-                Options {
-                    mode,
-                    ..min_hold(1)
-                },
-                "mode",
-            ),
         ] {
-            let Err(EngineError::Invalid { field, problem }) = bench.begin("a", options) else {
-                panic!("{wrong} is accepted");
-            };
-            assert_eq!(
-                (field, problem == FieldProblem::Shared),
-                (wrong, wrong == "mode")
-            );
+            let refused = bench.begin("a", options);
+            assert!(matches!(refused, Err(EngineError::Invalid { field, .. }) if field == wrong));
+        }
+        for options in [once(0), min_hold(1)] {
+            let mode = Mode::Shared;
+            let refused = bench.begin("a", Options { mode, ..options });
+            assert!(matches!(refused, Err(EngineError::NotExclusive)));
         }
     });
 }
