@@ -73,12 +73,8 @@ fn waiters_here_and_elsewhere_find_the_run_done_until_its_mark_ends() {
         turns().await;
         assert_eq!(one.holders("a").await, 0, "the key is not retained");
 
-        let plain = two.begin("a", Options::default()).unwrap();
-        let plain = tokio::time::timeout(Duration::from_secs(10), plain)
-            .await
-            .unwrap()
-            .unwrap();
         one.leap(Duration::from_secs(1));
+        let plain = two.grant("a");
         assert!(matches!(
             one.try_now("a", once(0)),
             Err(EngineError::Done { .. })
