@@ -11,18 +11,20 @@ use crate::{run::Run, show::Show};
 const EXIT_CODES: &str = "\
 Exit codes:
   the command's own, or 128+n if signal n ended it
+  0    with --once: the run was done before
   64   wrong usage, or the sidecar refuses the request
   69   no sidecar, or no backend
   75   the key is busy
-  76   the lock was lost, or the token is stale
+  76   the lock was lost, the run is not marked as done, or the token is stale
   126  the command cannot be executed
   127  the command is not found";
 
 const EXAMPLES: &str = "\
 Examples:
-  pawl run migrate -- ./migrate up      wait for the key, then run
-  pawl run -n -E 0 report -- ./report   skip the run if the key is held
-  pawl run --standby leader -- ./work   run in one replica at a time";
+  pawl run deploy -- ./deploy                 wait for the key, then run
+  pawl run -n -E 0 sync -- ./sync             skip the run if the key is held
+  pawl run --once 'report/{day}' -- ./report  skip the run if it was done today
+  pawl run --standby leader -- ./work         run in one replica at a time";
 
 /// Runs commands under Pawl's distributed locks
 #[derive(Debug, Parser)]

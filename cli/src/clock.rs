@@ -1,4 +1,4 @@
-//! The boot clock, which counts the time in which the machine is suspended.
+//! The boot clock, which counts the time in which the machine is suspended, and the wall clock.
 
 use std::time::Duration;
 
@@ -18,6 +18,11 @@ pub(crate) const NAP: Duration = Duration::from_millis(50);
 pub(crate) fn now() -> Instant {
     let since_boot = Duration::try_from(clock_gettime(BOOT)).expect("the boot is in the past");
     Instant::default().saturating_add(since_boot)
+}
+
+/// The wall clock. It only names occurrences, because it may jump.
+pub(crate) fn wall() -> jiff::Timestamp {
+    jiff::Timestamp::now()
 }
 
 /// The time until `instant`; zero if it has passed.

@@ -1,6 +1,8 @@
 //! Failures, and their exit codes. The numbers are those of `sysexits.h` and of the shell.
 
-use std::io;
+use std::{io, time::Duration};
+
+use crate::duration;
 
 pub(crate) const USAGE: u8 = 64;
 
@@ -15,8 +17,13 @@ pub(crate) enum Failure {
     Unavailable(String),
     #[error("{0}")]
     Busy(String),
+    /// The key of `--once` has a mark.
+    #[error("already done {} ago, by the run with the token {token}", duration::format(*.ago))]
+    Done { token: u64, ago: Duration },
     #[error("lost the lock: {0}")]
     Lost(String),
+    #[error("the command succeeded, but was not marked as done in time, and may run again: {0}")]
+    Unmarked(String),
     #[error("cannot run {program}: {source}")]
     Exec { program: String, source: io::Error },
     #[error("a system call failed: {0}")]
@@ -29,10 +36,11 @@ pub(crate) enum Failure {
 impl Failure {
     pub(crate) fn code(&self) -> u8 {
         match self {
+            Self::Done { .. } => 0,
             Self::Usage(_) => USAGE,
             Self::Unavailable(_) => 69,
             Self::Busy(_) => 75,
-            Self::Lost(_) => 76,
+            Self::Lost(_) | Self::Unmarked(_) => 76,
             Self::Exec { source, .. } if source.kind() == io::ErrorKind::NotFound => 127,
             Self::Exec { .. } | Self::System(_) => 126,
             Self::Signal(signal) => code_of_signal(*signal),

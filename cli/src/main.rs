@@ -3,6 +3,7 @@
 //! # Invariants
 //! * The command's process group has ended before the lease's deadline, by the boot clock ([`run`]).
 //! * The lease is released only after that group has ended, also if this program is killed.
+//! * A run is marked as done only after that group has ended with the exit code 0, under a lease that was never lost.
 //!
 //! # Must not depend on
 //! An async runtime, or the sidecar's code: the program is small, starts in a millisecond, and uses the HTTP API alone.
@@ -53,7 +54,7 @@ fn main() -> ExitCode {
 /// Returns the exit code.
 fn execute(verb: Verb) -> Result<u8, Failure> {
     match verb {
-        Verb::Run(run) => return run::run(&run),
+        Verb::Run(run) => return run::run(run),
         Verb::Who { key, show } => show::who(&show, &key)?,
         Verb::List { show } => show::list(&show)?,
         Verb::Fence { key, token, show } => show::fence(&show, &key, token)?,

@@ -30,6 +30,7 @@ mod group;
 mod guard;
 pub(crate) mod helper;
 mod lease;
+mod occurrence;
 mod signals;
 mod stream;
 mod supervise;
@@ -55,13 +56,22 @@ pub(crate) struct Run {
     /// When the lock is lost, wait for it and start the command again
     #[arg(long)]
     standby: bool,
+    /// Skip the command if it has succeeded under this key before. {minute}, {hour} and {day} in the key become the time in UTC
+    #[arg(long)]
+    once: bool,
+    /// How long --once remembers a success, at most 720h. Default: 24h
+    #[arg(long, value_name = "DURATION", value_parser = duration::parse, requires = "once")]
+    keep: Option<Duration>,
+    /// Keep the key from others for this long after the grant, even if the command ends earlier
+    #[arg(long, value_name = "DURATION", value_parser = duration::parse)]
+    min_hold: Option<Duration>,
     /// The holder's name that others see. Default: the sidecar's name
     #[arg(long, value_name = "NAME")]
     owner: Option<Owner>,
     /// How long the lock lasts without a renewal. Default: `lease.ttl` of the policy
     #[arg(long, value_name = "DURATION", value_parser = duration::parse)]
     ttl: Option<Duration>,
-    /// Do not report waiting, or a busy key
+    /// Do not report waiting, a busy key, or a run that was done before
     #[arg(short, long)]
     quiet: bool,
     /// Run this line with /bin/sh, instead of a command after `--`
@@ -83,6 +93,21 @@ pub(crate) struct Run {
 }
 
 impl Run {
+    /// Checks the options of `--once`, and fixes its key: a caller that waits keeps its occurrence.
+    fn prepare_once(&mut self) -> Result<(), Failure> {
+        let conflict = if self.shared {
+            "--shared, because only one caller may run the command"
+        } else if self.standby {
+            "--standby, because a leader runs in every term"
+        } else {
+            self.key = occurrence::key(&self.key)?;
+            return Ok(());
+        };
+        Err(Failure::Usage(format!(
+            "--once cannot be used with {conflict}; remove one of them"
+        )))
+    }
+
     fn command(&self) -> Vec<OsString> {
         match &self.line {
             Some(line) => vec!["/bin/sh".into(), "-c".into(), line.clone()],
@@ -98,14 +123,21 @@ impl Run {
 }
 
 /// Returns the exit code.
-pub(crate) fn run(run: &Run) -> Result<u8, Failure> {
+pub(crate) fn run(mut run: Run) -> Result<u8, Failure> {
+    if run.once {
+        run.prepare_once()?;
+    }
     let sidecar = Sidecar::new(&run.sidecar)?;
-    match signals::catch(|signals| terms(run, &sidecar, signals)) {
+    match signals::catch(|signals| terms(&run, &sidecar, signals)) {
         Err(busy @ Failure::Busy(_)) => {
             run.report(&busy);
             Ok(run.conflict_exit_code.unwrap_or(busy.code()))
         }
-        done => done,
+        Err(done @ Failure::Done { .. }) => {
+            run.report(format_args!("{}: {done}", run.key.as_str()));
+            Ok(done.code())
+        }
+        ended => ended,
     }
 }
 
@@ -118,7 +150,7 @@ fn terms(run: &Run, sidecar: &Sidecar<'_>, signals: &Signals) -> Result<u8, Fail
             thread::scope(|scope| {
                 let stream = Stream::read(scope, sidecar, &socket)?;
                 let lease = waiter.wait(&stream, asked)?;
-                supervise::supervise(&run.command(), lease, &stream, signals)
+                supervise::supervise(run, lease, &stream, signals)
             })
         });
         match term {

@@ -113,7 +113,7 @@ impl<'a> Sidecar<'a> {
         format!("/v1/{collection}/{}", self.options.policy)
     }
 
-    /// The path of a key among the `locks` or `fences`.
+    /// The path of a key among the `locks`, `once` or `fences`.
     pub(crate) fn key_path(&self, collection: &str, key: &Key) -> String {
         let key = utf8_percent_encode(key.as_str(), NON_ALPHANUMERIC);
         format!("{}/{key}", self.policy_path(collection))
@@ -216,12 +216,19 @@ impl<'a> Sidecar<'a> {
         else {
             return self.unreachable(io::Error::other("the answer is not one of Pawl"));
         };
+        let number = |value: &Value| value.as_u64().unwrap_or_default();
         match status {
             401 => Failure::Usage(format!("{detail}; check --token-file (PAWL_TOKEN_FILE)")),
-            404 => Failure::Usage(format!("{detail}; check --policy (PAWL_POLICY)")),
+            404 if problem["code"] != "unknown_lease" => {
+                Failure::Usage(format!("{detail}; check --policy (PAWL_POLICY)"))
+            }
+            409 if problem["code"] == "already_done" => Failure::Done {
+                token: number(&problem["done"]["fencingToken"]),
+                ago: Duration::from_secs(number(&problem["done"]["agoMs"]) / 1_000),
+            },
             409 | 410 => Failure::Lost(detail.into()),
             423 => Failure::Busy(detail.into()),
-            408 | 429 | 500.. => Failure::Unavailable(detail.into()),
+            202 | 408 | 429 | 500.. => Failure::Unavailable(detail.into()),
             _ => Failure::Usage(detail.into()),
         }
     }

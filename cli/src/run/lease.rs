@@ -3,12 +3,16 @@
 //! The sidecar renews the lease. The wrapper asks for the time that is left, and counts it from before the request, so
 //! that no delay can make the deadline too late. An event would not do, because its age is unknown.
 
-use std::time::Duration;
+use std::{thread, time::Duration};
 
 use pawl_lock::Instant;
 use serde::Deserialize;
 
-use crate::{clock, failure::Failure, sidecar::Sidecar};
+use crate::{
+    clock::{self, NAP},
+    failure::Failure,
+    sidecar::Sidecar,
+};
 
 /// The longest wait for an answer about the lease.
 pub(super) const TIMEOUT: Duration = Duration::from_secs(2);
@@ -118,6 +122,18 @@ impl<'a> Lease<'a> {
             Err(lost @ Failure::Lost(_)) => Err(lost),
             Err(_) if is_in_time => Ok(()),
             Err(failure) => Err(Failure::Lost(failure.to_string())),
+        }
+    }
+
+    /// Releases the lease and marks its run as done. Repeats the call until its outcome is known, or the deadline has passed.
+    pub(super) fn mark(self) -> Result<(), Failure> {
+        let path = format!("{}?done=true", self.path());
+        loop {
+            match self.sidecar.call("DELETE", &path, "", TIMEOUT) {
+                Ok(_) => return Ok(()),
+                Err(Failure::Unavailable(_)) if clock::now() < self.deadline => thread::sleep(NAP),
+                Err(failure) => return Err(Failure::Unmarked(failure.to_string())),
+            }
         }
     }
 

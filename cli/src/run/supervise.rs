@@ -1,10 +1,11 @@
 //! The wrapper's work while it holds the lease.
 
-use std::{ffi::OsString, thread};
+use std::thread;
 
 use rustix::process::{Signal, getpid, kill_current_process_group, kill_process};
 
 use super::{
+    Run,
     group::Group,
     lease::{self, Lease},
     signals::Signals,
@@ -37,14 +38,14 @@ enum State {
     Running,
 }
 
-/// Runs the command until its process group has ended, and releases the lease. Returns the command's exit code.
+/// Runs the command until its process group has ended, and releases the lease, with the mark of `--once`. Returns the command's exit code.
 pub(super) fn supervise(
-    command: &[OsString],
+    run: &Run,
     lease: Lease<'_>,
     stream: &Stream<'_>,
     signals: &Signals,
 ) -> Result<u8, Failure> {
-    let group = Group::start(command, lease.variables(), stream.socket)?;
+    let group = Group::start(&run.command(), lease.variables(), stream.socket)?;
     let mut supervisor = Supervisor {
         lease,
         terminal: Terminal::new(group.id),
@@ -58,7 +59,11 @@ pub(super) fn supervise(
     if let Some(loss) = supervisor.loss.or(by_guard) {
         return Err(Failure::Lost(loss));
     }
-    supervisor.lease.release()?;
+    if run.once && code == 0 {
+        supervisor.lease.mark()?;
+    } else {
+        supervisor.lease.release()?;
+    }
     Ok(code)
 }
 

@@ -53,7 +53,7 @@ impl<'a> Waiter<'a> {
     pub(super) fn ask(&self) -> Result<(Socket, Instant), Failure> {
         let Self { run, sidecar, .. } = self;
         let wait = self.give_up_at.map(clock::until);
-        let body = json!({
+        let mut body = json!({
             "wait": wait.map_or("unlimited".into(), duration::format),
             "mode": if run.shared { "shared" } else { "exclusive" },
             "owner": run.owner.as_ref().map(Owner::as_str),
@@ -65,7 +65,13 @@ impl<'a> Waiter<'a> {
             // The sidecar closes a stream that is full, and the command does not read it.
             "events": "last",
         });
-        let (path, asked) = (sidecar.key_path("locks", &run.key), clock::now());
+        for (field, time) in [("keep", run.keep), ("minHold", run.min_hold)] {
+            if let Some(time) = time {
+                body[field] = duration::format(time).into();
+            }
+        }
+        let collection = if run.once { "once" } else { "locks" };
+        let (path, asked) = (sidecar.key_path(collection, &run.key), clock::now());
         let socket = sidecar.send(
             "POST",
             &path,
