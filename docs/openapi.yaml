@@ -837,7 +837,7 @@ components:
       description: "`invalid_field`, `unknown_field`, `duplicate_field` with `field`; `idempotency_mismatch`"
       content: { application/problem+json: { schema: { $ref: "#/components/schemas/Problem" } } }
     Locked:
-      description: "`held`, with `holder` if it is known"
+      description: "`held`, with `holder` if it is known. The `reason` is `overdue` if the holder seems dead: ask this sidecar again after `retryAfterMs`"
       headers: { Retry-After: { $ref: "#/components/headers/RetryAfter" } }
       content: { application/problem+json: { schema: { $ref: "#/components/schemas/Problem" } } }
     TooMany:

@@ -15,8 +15,12 @@ pub(crate) enum Failure {
     /// The sidecar or its backend cannot serve the call now.
     #[error("{0}")]
     Unavailable(String),
-    #[error("{0}")]
-    Busy(String),
+    #[error("{detail}")]
+    Busy {
+        detail: String,
+        /// When the key is free, if its holder seems dead.
+        free_in: Option<Duration>,
+    },
     /// The key of `--once` has a mark.
     #[error("already done {} ago, by the run with the token {token}", duration::format(*.ago))]
     Done { token: u64, ago: Duration },
@@ -39,7 +43,7 @@ impl Failure {
             Self::Done { .. } => 0,
             Self::Usage(_) => USAGE,
             Self::Unavailable(_) => 69,
-            Self::Busy(_) => 75,
+            Self::Busy { .. } => 75,
             Self::Lost(_) | Self::Unmarked(_) => 76,
             Self::Exec { source, .. } if source.kind() == io::ErrorKind::NotFound => 127,
             Self::Exec { .. } | Self::System(_) => 126,

@@ -129,7 +129,7 @@ pub(crate) fn run(mut run: Run) -> Result<u8, Failure> {
     }
     let sidecar = Sidecar::new(&run.sidecar)?;
     match signals::catch(|signals| terms(&run, &sidecar, signals)) {
-        Err(busy @ Failure::Busy(_)) => {
+        Err(busy @ Failure::Busy { .. }) => {
             run.report(&busy);
             Ok(run.conflict_exit_code.unwrap_or(busy.code()))
         }

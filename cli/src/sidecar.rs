@@ -227,7 +227,11 @@ impl<'a> Sidecar<'a> {
                 ago: Duration::from_secs(number(&problem["done"]["agoMs"]) / 1_000),
             },
             409 | 410 => Failure::Lost(detail.into()),
-            423 => Failure::Busy(detail.into()),
+            423 => Failure::Busy {
+                detail: detail.into(),
+                free_in: (problem["reason"] == "overdue")
+                    .then(|| Duration::from_millis(number(&problem["retryAfterMs"]))),
+            },
             202 | 408 | 429 | 500.. => Failure::Unavailable(detail.into()),
             _ => Failure::Usage(detail.into()),
         }

@@ -25,6 +25,8 @@ const REPORT_EVERY: Duration = Duration::from_secs(10);
 const REPORT_TIMEOUT: Duration = Duration::from_secs(1);
 /// The pause between two terms, in case that each is lost at once.
 const BETWEEN_TERMS: Duration = Duration::from_millis(100);
+/// How often a holder that seems dead is waited for: for its ttl, and for the lock delay. A wrong clock makes a live one seem dead.
+const OVERDUE_WAITS: u8 = 2;
 
 pub(super) struct Waiter<'a> {
     run: &'a Run,
@@ -34,6 +36,7 @@ pub(super) struct Waiter<'a> {
     /// When the key counts as busy; `None` for never.
     give_up_at: Option<Instant>,
     report_at: Instant,
+    overdue_waits: u8,
 }
 
 impl<'a> Waiter<'a> {
@@ -46,6 +49,7 @@ impl<'a> Waiter<'a> {
             retries: sidecar.retries(),
             give_up_at: wait.map(|wait| clock::now().saturating_add(wait)),
             report_at: Instant::default(),
+            overdue_waits: 0,
         }
     }
 
@@ -112,6 +116,22 @@ impl<'a> Waiter<'a> {
 
     /// Pauses before the next try. Returns the failure if there is none.
     pub(super) fn pause(&mut self, failure: Failure) -> Result<(), Failure> {
+        // A sidecar takes over from a dead holder only after it has observed it for a ttl. A job whose sidecar is new in
+        // each run would never get the key without this wait.
+        if let Failure::Busy {
+            free_in: Some(free_in),
+            ..
+        } = failure
+            && self.overdue_waits < OVERDUE_WAITS
+        {
+            self.overdue_waits += 1;
+            self.retries.reset();
+            let time = duration::format(free_in);
+            self.report(&format!(
+                "{failure}, but the holder seems dead: trying again in {time}"
+            ));
+            return self.sleep(free_in);
+        }
         let line = format!("retrying: {failure}");
         let pause = self.retries.pause(failure)?;
         if self.is_report_due() {

@@ -180,6 +180,9 @@ pub struct Busy {
     pub ahead: Option<u32>,
     /// When to ask again at the latest (the holder's ttl, the end of the lock delay), if known.
     pub retry_in: Option<Duration>,
+    /// Whether all that blocks the attempt has expired by the wall clocks, while this process has not yet observed it for long
+    /// enough. A hint that the key is free after `retry_in`; always false where the server ends holds.
+    pub is_overdue: bool,
 }
 
 /// A holder as the backend reports it. Its times come from the server's clock and are good for display and retry hints

@@ -27,6 +27,7 @@ use pulse::Anchor;
 
 mod draft;
 mod form;
+mod overdue;
 pub mod pulse;
 
 /// The newest format that is understood.

@@ -154,10 +154,15 @@ impl EngineState {
             return;
         };
         let error = match refusal {
-            Refusal::Held { holder, retry_in } => EngineError::Held {
+            Refusal::Held {
+                holder,
+                retry_in,
+                is_overdue,
+            } => EngineError::Held {
                 key: entry.key.clone(),
                 holder,
                 retry_after: retry_in,
+                is_overdue,
             },
             Refusal::Backend(error) => entry.service.failure(error),
             Refusal::Draining(_) => self.draining(&entry.service),

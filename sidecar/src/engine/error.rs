@@ -68,6 +68,8 @@ pub enum EngineError {
         holder: Option<Holder>,
         /// When a retry makes sense at the latest, if known.
         retry_after: Option<Duration>,
+        /// As [`pawl_lock::backend::Busy::is_overdue`].
+        is_overdue: bool,
     },
     /// The run that the key names is done.
     #[error("the run {key} is done; use another key for another run")]

@@ -149,6 +149,7 @@ impl<'a> Draft<'a> {
             holder: holder.map(|claim| self.shown(claim)),
             ahead: u32::try_from(self.ahead(request).count()).ok(),
             retry_in: Some(until.saturating_since(self.view.now)),
+            is_overdue: super::overdue::is_overdue(&self.record, self.view, request),
         }
     }
 

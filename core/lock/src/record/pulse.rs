@@ -39,7 +39,7 @@ pub struct Beat {
     ttl: Duration,
     /// Whether it never beats again.
     is_stopped: bool,
-    /// When it was written, in milliseconds since 1970. Only the deletion of unused records reads it.
+    /// When it was written, in milliseconds since 1970. No grant depends on it.
     pub written_ms: i64,
     /// Makes two writes differ.
     salt: u64,
@@ -146,6 +146,12 @@ impl Pulses {
                 is_own: false,
             },
         }
+    }
+
+    /// When another process's pulse last beat, by its wall clock; `None` if it is unknown or has stopped.
+    pub(super) fn beat_ms(&self, id: PulseId) -> Option<i64> {
+        let beat = &self.others.get(&id)?.beat;
+        (!beat.is_stopped).then_some(beat.written_ms)
     }
 
     /// Whether the pulse should be read (again).

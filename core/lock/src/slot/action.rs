@@ -96,6 +96,8 @@ pub enum Refusal {
         holder: Option<Holder>,
         /// When to ask again, if known.
         retry_in: Option<Duration>,
+        /// As [`crate::backend::Busy::is_overdue`].
+        is_overdue: bool,
     },
     /// The backend failed. With [`crate::backend::Outcome::Unknown`] the slot makes sure that no hold is left behind.
     Backend(Arc<BackendError>),

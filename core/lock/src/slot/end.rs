@@ -355,7 +355,11 @@ impl Slot {
         if let Phase::Holding(hold) = &self.phase {
             let holder = self.local_holder(now, hold);
             let retry_in = holder.as_ref().and_then(|holder| holder.expires_in);
-            return Refusal::Held { holder, retry_in };
+            return Refusal::Held {
+                holder,
+                retry_in,
+                is_overdue: false,
+            };
         }
         if let Some(error) = &self.last_error {
             return Refusal::Backend(Arc::clone(error));
@@ -364,6 +368,7 @@ impl Slot {
         Refusal::Held {
             holder: busy.holder,
             retry_in: busy.retry_in,
+            is_overdue: busy.is_overdue,
         }
     }
 

@@ -207,6 +207,7 @@ impl Server {
             }),
             ahead: None,
             retry_in: None,
+            is_overdue: false,
         })
     }
 

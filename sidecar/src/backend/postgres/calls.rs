@@ -166,6 +166,7 @@ impl Verdict {
                 holder: self.holder.map(ShownHolder::read).transpose()?,
                 ahead: self.ahead,
                 retry_in: self.retry_ms.map(Duration::from_millis),
+                is_overdue: false,
             }),
         })
     }

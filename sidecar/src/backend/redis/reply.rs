@@ -101,6 +101,7 @@ pub fn acquired(text: &str) -> Option<Acquired> {
             ahead: ahead.parse().ok(),
             retry_in: millis(retry_in).filter(|retry| !retry.is_zero()),
             holder: holder(shown),
+            is_overdue: false,
         })),
         _ => None,
     }

@@ -108,6 +108,7 @@ impl Tally {
                 .ballot
                 .retry_in(times.collect())
                 .filter(|retry| *retry > Duration::ZERO),
+            is_overdue: false,
         }
     }
 }
@@ -161,6 +162,7 @@ mod tests {
             retry_in: holder.expires_in,
             holder: Some(holder),
             ahead: Some(3),
+            is_overdue: false,
         }))
     }
 

@@ -1,0 +1,28 @@
+//! A guess whether the claims in the way of an attempt are dead, for callers that do not wait.
+//!
+//! It compares the wall clocks of two machines, so no grant depends on it: see [`crate::backend::Busy::is_overdue`].
+
+use std::time::Duration;
+
+use super::{Claim, Record, View};
+use crate::backend::Attempt;
+
+/// Whether each conflicting claim has shown no sign of life for its time and the lock delay.
+pub(super) fn is_overdue(record: &Record, view: View<'_>, request: &Attempt) -> bool {
+    let conflicts =
+        |claim: &&Claim| claim.id != request.hold && !request.mode.is_compatible(claim.mode);
+    record.claims.iter().filter(conflicts).all(|claim| {
+        // The holder is silent during the rest of its `minHold`, and a try must not wait for that.
+        if let Some(until_ms) = claim.rests_until_ms {
+            return until_ms <= view.wall;
+        }
+        let beat_ms = claim
+            .pulse
+            .and_then(|anchor| view.pulses.beat_ms(anchor.id));
+        let silent_ms = view
+            .wall
+            .saturating_sub(claim.since_ms.max(beat_ms.unwrap_or(0)));
+        let silent = Duration::from_millis(u64::try_from(silent_ms).unwrap_or(0));
+        silent > claim.lasts().saturating_add(request.lock_delay)
+    })
+}
