@@ -192,6 +192,15 @@ fn without_wrapper_and_guard_the_command_dies_and_its_children_keep_the_key() {
 }
 
 #[test]
+fn a_command_whose_wrapper_has_died_already_does_not_start() {
+    // The helper's parent is the test, and not the wrapper that it is given.
+    let wrapper = i32::MAX;
+    Site::new(MEMORY)
+        .pawl(&format!("__exec {wrapper} true"))
+        .fails(76, "before the command started");
+}
+
+#[test]
 fn a_grant_that_was_lost_during_a_pause_starts_no_command() {
     let site = Site::new(&format!("{MEMORY}, lease: {{ttl: 2s, maxHold: 2s}}"));
     let _sidecar = site.sidecar(&[]);

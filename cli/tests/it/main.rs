@@ -2,9 +2,11 @@
 
 #![allow(clippy::unwrap_used, clippy::panic, reason = "tests")]
 
+mod cron;
 mod input;
 mod loss;
 mod nemesis;
+mod once;
 mod run;
 mod show;
 mod support;

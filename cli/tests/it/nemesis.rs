@@ -6,7 +6,7 @@ use std::{thread, time::Duration};
 use rand::random_range;
 use rustix::process::{Signal, kill_process, kill_process_group};
 
-use crate::support::{Process, Site, children, eventually, pid, redis};
+use crate::support::{Process, Site, children, etcd, eventually, pid, redis};
 
 const WRAPPERS: usize = 3;
 
@@ -46,7 +46,7 @@ fn play(backend: &str, key: usize, rounds: usize) {
     let start = |at: usize| sites[at % 2].run(&format!("--ttl 1s --connect 1m {key}"), &line);
     let mut wrappers: Vec<Process> = (0..WRAPPERS).map(start).collect();
     let (mut played, mut newest) = (Vec::new(), 0_u64);
-    for round in 0..=rounds {
+    for round in 0.. {
         let started = eventually("the next command starts", || {
             for (at, wrapper) in wrappers.iter_mut().enumerate() {
                 if wrapper.child.try_wait().unwrap().is_some() {
@@ -63,6 +63,9 @@ fn play(backend: &str, key: usize, rounds: usize) {
         let words: Vec<&str> = started.split(' ').collect();
         let (command, token) = (pid(words[0]), words[2].parse().unwrap());
         assert!(std::mem::replace(&mut newest, token) < token, "{played:?}");
+        if played.len() == rounds {
+            break;
+        }
         // The stopped wrapper of the last round continues, and now and then a waiter is killed.
         let holder = wrappers
             .iter()
@@ -106,9 +109,7 @@ fn play(backend: &str, key: usize, rounds: usize) {
     }
 }
 
-fn never_two_commands(keys: usize, rounds: usize) {
-    let (_redis, backend) = redis();
-    let backend = backend.as_str();
+fn never_two_commands(backend: &str, keys: usize, rounds: usize) {
     thread::scope(|scope| {
         for key in 0..keys {
             scope.spawn(move || play(backend, key, rounds));
@@ -118,12 +119,14 @@ fn never_two_commands(keys: usize, rounds: usize) {
 
 #[test]
 fn two_commands_never_run_at_once() {
-    never_two_commands(5, 8);
+    let (_redis, backend) = redis();
+    never_two_commands(&backend, 5, 8);
 }
 
 mod test_all {
     #[test]
-    fn two_commands_never_run_at_once_in_a_thousand_faults() {
-        super::never_two_commands(10, 100);
+    fn two_commands_never_run_at_once_in_a_thousand_faults_on_a_safe_backend() {
+        let (_etcd, backend) = super::etcd();
+        super::never_two_commands(&backend, 10, 100);
     }
 }

@@ -97,6 +97,14 @@ impl Process {
         until(text, || self.output().contains(text));
     }
 
+    /// Waits until a server prints `text`. Returns false if it ends before, as it does when its port is in use.
+    fn starts(&mut self, text: &str) -> bool {
+        until(text, || {
+            self.output().contains(text) || self.child.try_wait().unwrap().is_some()
+        });
+        self.output().contains(text)
+    }
+
     #[track_caller]
     pub(crate) fn status(&mut self) -> ExitStatus {
         eventually("the process ends", || self.child.try_wait().unwrap())
@@ -181,10 +189,15 @@ impl Site {
     }
 
     pub(crate) fn listening_sidecar(&self, args: &[&str]) -> Process {
+        self.start_sidecar(self.command("env"), args)
+    }
+
+    /// Starts the sidecar as the last arguments of `command`.
+    pub(crate) fn start_sidecar(&self, mut command: Command, args: &[&str]) -> Process {
         let program = Path::new(PAWL).with_file_name("pawl-sidecar");
         assert!(program.exists(), "run `cargo build -p pawl-sidecar` first");
-        let mut command = self.command(program);
         command
+            .arg(program)
             .arg("--policies")
             .arg(self.path("policies"))
             .args(args);
@@ -237,6 +250,31 @@ impl Site {
     }
 }
 
+/// Starts an etcd, and returns its folder and the backend of a policy for it.
+pub(crate) fn etcd() -> ((Process, TempDir), String) {
+    eventually("etcd finds free ports", || {
+        let url = || format!("http://127.0.0.1:{}", rand::random_range(10_000..30_000));
+        // A disk would make each write wait for other tests.
+        let memory =
+            std::env::var_os("PAWL_TEST_MEMORY").map_or_else(std::env::temp_dir, PathBuf::from);
+        let (clients, data) = (url(), tempfile::tempdir_in(memory).unwrap());
+        let mut command = Command::new("etcd");
+        command
+            .current_dir(&data)
+            .args(["--listen-peer-urls", &url()]);
+        command.args([
+            "--listen-client-urls",
+            &clients,
+            "--advertise-client-urls",
+            &clients,
+        ]);
+        let mut etcd = Process::start(&mut command);
+        let backend = format!("backend: {{etcd: {{endpoints: ['{clients}']}}}}");
+        etcd.starts("ready to serve client requests")
+            .then_some(((etcd, data), backend))
+    })
+}
+
 /// Starts a Redis, and returns the backend of a policy for it.
 pub(crate) fn redis() -> (Process, String) {
     eventually("Redis finds a free port", || {
@@ -244,11 +282,7 @@ pub(crate) fn redis() -> (Process, String) {
         let mut command = Command::new("redis-server");
         let mut redis =
             Process::start(command.args(["--bind", "127.0.0.1", "--save", "", "--port", &port]));
-        let is_ready = |redis: &Process| redis.output().contains("Ready to accept");
-        until("Redis starts", || {
-            is_ready(&redis) || redis.child.try_wait().unwrap().is_some()
-        });
         let backend = format!("backend: {{redis: {{url: 'redis://127.0.0.1:{port}'}}}}");
-        is_ready(&redis).then_some((redis, backend))
+        redis.starts("Ready to accept").then_some((redis, backend))
     })
 }
