@@ -25,6 +25,8 @@ const REPORT_EVERY: Duration = Duration::from_secs(10);
 const REPORT_TIMEOUT: Duration = Duration::from_secs(1);
 /// The pause between two terms, in case that each is lost at once.
 const BETWEEN_TERMS: Duration = Duration::from_millis(100);
+/// How often a holder that seems dead is waited for: for its ttl, and for the lock delay. A wrong clock makes a live one seem dead.
+const OVERDUE_WAITS: u8 = 2;
 
 pub(super) struct Waiter<'a> {
     run: &'a Run,
@@ -34,6 +36,7 @@ pub(super) struct Waiter<'a> {
     /// When the key counts as busy; `None` for never.
     give_up_at: Option<Instant>,
     report_at: Instant,
+    overdue_waits: u8,
 }
 
 impl<'a> Waiter<'a> {
@@ -46,6 +49,7 @@ impl<'a> Waiter<'a> {
             retries: sidecar.retries(),
             give_up_at: wait.map(|wait| clock::now().saturating_add(wait)),
             report_at: Instant::default(),
+            overdue_waits: 0,
         }
     }
 
@@ -53,7 +57,7 @@ impl<'a> Waiter<'a> {
     pub(super) fn ask(&self) -> Result<(Socket, Instant), Failure> {
         let Self { run, sidecar, .. } = self;
         let wait = self.give_up_at.map(clock::until);
-        let body = json!({
+        let mut body = json!({
             "wait": wait.map_or("unlimited".into(), duration::format),
             "mode": if run.shared { "shared" } else { "exclusive" },
             "owner": run.owner.as_ref().map(Owner::as_str),
@@ -65,7 +69,13 @@ impl<'a> Waiter<'a> {
             // The sidecar closes a stream that is full, and the command does not read it.
             "events": "last",
         });
-        let (path, asked) = (sidecar.key_path("locks", &run.key), clock::now());
+        for (field, time) in [("keep", run.keep), ("minHold", run.min_hold)] {
+            if let Some(time) = time {
+                body[field] = duration::format(time).into();
+            }
+        }
+        let collection = if run.once { "once" } else { "locks" };
+        let (path, asked) = (sidecar.key_path(collection, &run.key), clock::now());
         let socket = sidecar.send(
             "POST",
             &path,
@@ -106,6 +116,22 @@ impl<'a> Waiter<'a> {
 
     /// Pauses before the next try. Returns the failure if there is none.
     pub(super) fn pause(&mut self, failure: Failure) -> Result<(), Failure> {
+        // A sidecar takes over from a dead holder only after it has observed it for a ttl. A job whose sidecar is new in
+        // each run would never get the key without this wait.
+        if let Failure::Busy {
+            free_in: Some(free_in),
+            ..
+        } = failure
+            && self.overdue_waits < OVERDUE_WAITS
+        {
+            self.overdue_waits += 1;
+            self.retries.reset();
+            let time = duration::format(free_in);
+            self.report(&format!(
+                "{failure}, but the holder seems dead: trying again in {time}"
+            ));
+            return self.sleep(free_in);
+        }
         let line = format!("retrying: {failure}");
         let pause = self.retries.pause(failure)?;
         if self.is_report_due() {

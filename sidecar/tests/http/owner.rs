@@ -38,7 +38,7 @@ fn unread(sidecar: &Sidecar, requests: &[String], expected: usize) -> (TcpStream
     socket.write_all(requests.concat().as_bytes()).unwrap();
     let mut seen = [0; 4096];
     loop {
-        let length = socket.peek(&mut seen).unwrap();
+        let length = crate::raw::uninterrupted(|| socket.peek(&mut seen)).unwrap();
         let text = String::from_utf8_lossy(&seen[..length]);
         let bodies = text.split("\r\n\r\n").skip(1);
         let bodies = bodies.map(|body| body.split("HTTP/1.1 ").next().unwrap());

@@ -215,14 +215,14 @@ impl Raw {
     /// Whether the connection is still open and silent after `time`.
     pub(crate) fn is_silent(&mut self, time: Duration) -> bool {
         self.stream.limit(time);
-        let read = self.stream.read(&mut [0]);
+        let read = uninterrupted(|| self.stream.read(&mut [0]));
         self.stream.limit(LONG);
         read.is_err_and(|error| error.kind() == std::io::ErrorKind::WouldBlock)
     }
 
     fn more(&mut self) -> bool {
         let mut buffer = [0; 4096];
-        match self.stream.read(&mut buffer) {
+        match uninterrupted(|| self.stream.read(&mut buffer)) {
             Ok(0) => false,
             Ok(count) => {
                 self.read.extend_from_slice(&buffer[..count]);
@@ -230,6 +230,18 @@ impl Raw {
             }
             Err(error) if error.kind() == std::io::ErrorKind::ConnectionReset => false,
             Err(error) => panic!("{error}; read {:?}", String::from_utf8_lossy(&self.read)),
+        }
+    }
+}
+
+/// Repeats a read that a signal interrupts. Linux does not restart it on a socket with a timeout, and other tests' children send SIGCHLD.
+pub(crate) fn uninterrupted(
+    mut read: impl FnMut() -> std::io::Result<usize>,
+) -> std::io::Result<usize> {
+    loop {
+        match read() {
+            Err(error) if error.kind() == std::io::ErrorKind::Interrupted => {}
+            result => return result,
         }
     }
 }
