@@ -43,6 +43,8 @@ pub mod annotations {
     pub const RESOURCES: &str = "pawl.dev/resources";
     /// Set by the user: `"true"` mounts a Unix socket of the lock API into the application's containers.
     pub const SOCKET: &str = "pawl.dev/socket";
+    /// Set by the user: `"true"` mounts the program `pawl` into the application's containers.
+    pub const CLI: &str = "pawl.dev/cli";
     /// Set by the user: `"true"` excludes the ports of the backends from the service mesh. Needed for meshes whose
     /// proxy is an ordinary container, because it runs neither before the sidecar's first request nor until its last.
     pub const BYPASS_MESH: &str = "pawl.dev/bypass-mesh";
@@ -69,6 +71,8 @@ pub mod env {
     pub const ADMIN: &str = "PAWL_ADMIN";
     /// Sidecar: path of the Unix socket.
     pub const SOCKET: &str = "PAWL_SOCKET";
+    /// Sidecar: the file that it copies the program `pawl` to.
+    pub const COPY_CLI: &str = "PAWL_COPY_CLI";
     /// Sidecar: whether leases `lapse` or can be released (`release`) after SIGTERM; `release` when injected.
     pub const ON_TERM: &str = "PAWL_ON_TERM";
     /// Sidecar: display name of the holder; the pod's name when injected.

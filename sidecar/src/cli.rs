@@ -136,6 +136,14 @@ pub struct Args {
     /// mounts: every user that sees the files can lock
     #[arg(long, env = "PAWL_SHARED_FILES", help_heading = "Lock API")]
     shared_files: bool,
+    /// Copy the program `pawl`, which is beside this one, to this file before serving; an existing file is kept
+    #[arg(
+        long,
+        env = "PAWL_COPY_CLI",
+        value_name = "PATH",
+        help_heading = "Lock API"
+    )]
+    copy_cli: Option<PathBuf>,
 
     /// Address of /livez, /readyz, /metrics and /status
     #[arg(
@@ -229,6 +237,8 @@ pub struct Config {
     pub token_file: Option<PathBuf>,
     /// The users that may use the socket and the token.
     pub audience: Audience,
+    /// The file that the program `pawl` is copied to.
+    pub copy_cli: Option<PathBuf>,
     /// Address of the admin server.
     pub admin: SocketAddr,
     /// How long leases live on after SIGTERM.
@@ -280,6 +290,7 @@ impl TryFrom<Args> for Config {
             socket,
             token_file,
             shared_files,
+            copy_cli,
             admin,
             drain_timeout,
             on_term,
@@ -310,6 +321,7 @@ impl TryFrom<Args> for Config {
             } else {
                 Audience::Group
             },
+            copy_cli,
             admin: address(ADMIN, &admin)?,
             drain_timeout: drain(&drain_timeout)?,
             on_term,

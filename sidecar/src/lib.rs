@@ -16,6 +16,7 @@ pub mod audience;
 pub mod backend;
 pub mod check;
 pub mod cli;
+pub mod copy_cli;
 pub mod engine;
 pub mod metrics;
 pub mod policy;

@@ -13,6 +13,7 @@ use tokio::sync::oneshot;
 use crate::{
     api,
     cli::Config,
+    copy_cli::{self, CopyError},
     engine::{self, Engine},
     metrics::Metrics,
     policy::{Backends, Directory, Reloader},
@@ -45,6 +46,9 @@ pub enum RunError {
         /// The system's error.
         source: io::Error,
     },
+    /// The program `pawl` cannot be copied.
+    #[error("{0}")]
+    Copy(#[from] CopyError),
     /// Signals cannot be caught.
     #[error("signals cannot be caught: {0}")]
     Signals(#[source] io::Error),
@@ -69,6 +73,7 @@ pub enum RunError {
 pub async fn run(config: Config) -> Result<(), RunError> {
     let signals = Signals::install().map_err(RunError::Signals)?;
     let hangups = Hangups::install().map_err(RunError::Signals)?;
+    config.copy_cli.as_deref().map_or(Ok(()), copy_cli::run)?;
     let readiness = Readiness::new();
     let starting = readiness.latch("policies");
     let registry = registry(BuildInfo {

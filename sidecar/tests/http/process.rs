@@ -119,6 +119,21 @@ fn sigterm_ends_it_cleanly() {
 }
 
 #[test]
+fn it_never_serves_if_the_program_pawl_cannot_be_copied() {
+    let dir = directory(&[("p.yaml", MEMORY)]);
+    let mut command = command(dir.path());
+    command.env("PAWL_COPY_CLI", dir.path().join("missing/pawl"));
+    let output = command.output().unwrap();
+    let log = String::from_utf8_lossy(&output.stderr);
+    assert_eq!(output.status.code(), Some(1), "{log}");
+    assert!(
+        log.contains("needs a sidecar image that has this program"),
+        "{log}"
+    );
+    assert!(!log.contains("listening"), "{log}");
+}
+
+#[test]
 fn bad_policies_and_dead_backends_do_not_keep_it_from_starting() {
     let redis = MEMORY.replace("memory: {}", "redis: {url: \"redis://127.0.0.1:1\"}");
     let dir = directory(&[("bad.yaml", "spec: ["), ("p.yaml", &redis)]);
