@@ -14,8 +14,8 @@
 //! # Flow
 //! [`Webhook::serve`] accepts connections, `review` parses an `AdmissionReview`, and `mutate` decides. It uses these
 //! modules: `annotations` reads the user's settings, `conflicts` finds settings that a sidecar cannot be combined with,
-//! `container` and `volumes` build the additions, `mesh` and `no_proxy` exclude the sidecar's traffic from the pod's
-//! other proxies.
+//! `container`, `volumes` and `cli` build the additions, `mesh` and `no_proxy` exclude the sidecar's traffic from the
+//! pod's other proxies.
 
 use std::sync::Arc;
 
@@ -25,6 +25,7 @@ use pawl_crds::{LockPolicy, Resources};
 
 mod amounts;
 mod annotations;
+mod cli;
 mod conflicts;
 mod container;
 mod mesh;

@@ -117,7 +117,7 @@ pub(super) fn a_pod_without_the_label_gets_nothing(kube: &Kube) {
     kube.run(&["delete", "namespace", namespace, "--wait=false"]);
 }
 
-/// Tests the token, the socket, the secrets, and the order of start and end. The script does not retry anything.
+/// Tests the token, the socket, the program `pawl`, the secrets, and the order of start and end. The script does not retry anything.
 pub(super) fn a_job_locks_with_its_first_request_and_completes(kube: &Kube) {
     let namespace = "jobs";
     kube.namespace(namespace);
@@ -141,11 +141,13 @@ token="Authorization: Bearer $(cat $PAWL_TOKEN_FILE)"
 [ "$(answer -X POST -H "$token" --unix-socket $PAWL_SOCKET http://localhost/v1/locks/once/third)" = 200 ] || { echo "no socket"; exit 5; }
 [ "$(answer -X POST -H "$token" $url/first)" = 423 ] || { echo "two holders"; exit 6; }
 [ ! -e /etc/pawl/secrets ] || { echo "secrets are mounted"; exit 7; }
+[ "$(pawl run -n --policy once fourth -c 'echo $PAWL_KEY')" = fourth ] || { echo "pawl does not run"; exit 8; }
+[[ $(cat /proc/mounts) = *"/usr/local/bin/pawl tmpfs ro,"* ]] || { echo "pawl is not read-only"; exit 9; }
 echo "the application ends""#;
     kube.apply(
         namespace,
         &format!(
-            "apiVersion: batch/v1\nkind: Job\nmetadata: {{name: once}}\nspec:\n  backoffLimit: 0\n  template:\n    metadata:\n      labels: {{pawl.dev/inject: 'true'}}\n      annotations: {{pawl.dev/policies: 'once,other', pawl.dev/socket: 'true'}}\n    spec:\n{}",
+            "apiVersion: batch/v1\nkind: Job\nmetadata: {{name: once}}\nspec:\n  backoffLimit: 0\n  template:\n    metadata:\n      labels: {{pawl.dev/inject: 'true'}}\n      annotations: {{pawl.dev/policies: 'once,other', pawl.dev/socket: 'true', pawl.dev/cli: 'true'}}\n    spec:\n{}",
             pod_spec(script, 6)
         ),
     );
@@ -214,6 +216,7 @@ pub(super) fn a_bad_annotation_refuses_the_pod_with_the_reason(kube: &Kube) {
         ("pawl.dev/port: '80'", "pawl.dev/port"),
         ("pawl.dev/polices: a", "pawl.dev/policies"),
         ("pawl.dev/socket: maybe", "pawl.dev/socket"),
+        ("pawl.dev/cli: maybe", "pawl.dev/cli: `maybe`"),
         ("pawl.dev/resources: lots", "pawl.dev/resources"),
     ] {
         let refusal = kube

@@ -7,7 +7,8 @@ use pawl_crds::{
     names::{
         DEFAULT_ADMIN_PORT, DEFAULT_PORT, MAX_POLICIES_PER_POD, MAX_POLICY_NAME,
         annotations::{
-            ADMIN_PORT, BYPASS_MESH, IMAGE, INJECTED, POLICIES, POLICY_SUM, PORT, RESOURCES, SOCKET,
+            ADMIN_PORT, BYPASS_MESH, CLI, IMAGE, INJECTED, POLICIES, POLICY_SUM, PORT, RESOURCES,
+            SOCKET,
         },
     },
 };
@@ -22,13 +23,14 @@ use super::{
 /// The prefix of Pawl's annotations.
 const PREFIX: &str = "pawl.dev/";
 /// Annotations that users may set.
-const KNOWN: [&str; 7] = [
+const KNOWN: [&str; 8] = [
     POLICIES,
     PORT,
     ADMIN_PORT,
     IMAGE,
     RESOURCES,
     SOCKET,
+    CLI,
     BYPASS_MESH,
 ];
 /// Annotations that Pawl sets.
@@ -51,6 +53,8 @@ pub(super) struct Settings {
     pub(super) resources: Option<Resources>,
     /// Whether the API also listens on a Unix socket.
     pub(super) socket: bool,
+    /// Whether the application's containers get the program `pawl`.
+    pub(super) cli: bool,
     /// Whether meshes exclude connections to the backends; `None` means the operator's default.
     pub(super) bypass_mesh: Option<bool>,
 }
@@ -68,7 +72,16 @@ pub(super) fn read(pod: Pod<'_>, refusals: &mut Vec<Refusal>) -> Settings {
             None
         }
     };
-    let [policies, port, admin_port, image, resources, socket, bypass] = KNOWN.map(&mut text);
+    let [
+        policies,
+        port,
+        admin_port,
+        image,
+        resources,
+        socket,
+        cli,
+        bypass,
+    ] = KNOWN.map(&mut text);
     let settings = Settings {
         policies: valid(Some(names(policies)), refusals).unwrap_or_default(),
         port: valid(port.map(|text| number(PORT, text)), refusals).unwrap_or(DEFAULT_PORT),
@@ -77,6 +90,7 @@ pub(super) fn read(pod: Pod<'_>, refusals: &mut Vec<Refusal>) -> Settings {
         image: valid(image.map(reference), refusals),
         resources: valid(resources.map(amounts::read), refusals),
         socket: valid(socket.map(|text| yes_or_no(SOCKET, text)), refusals).unwrap_or(false),
+        cli: valid(cli.map(|text| yes_or_no(CLI, text)), refusals).unwrap_or(false),
         bypass_mesh: valid(bypass.map(|text| yes_or_no(BYPASS_MESH, text)), refusals),
     };
     if settings.port == settings.admin_port {

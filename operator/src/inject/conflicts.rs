@@ -8,6 +8,7 @@ use serde_json::Value;
 
 use super::{
     annotations::Settings,
+    cli,
     pod::{Container, Pod},
     refusal::{Refusal, shown},
     volumes::{ALL, SOCKET, TOKEN, Volume},
@@ -23,6 +24,9 @@ pub(super) fn find(pod: Pod<'_>, settings: &Settings, done: bool) -> Vec<Refusal
         if !container.is_named_as_ours() {
             found.extend(ports(container, settings));
             found.extend(mounts(container));
+            if settings.cli {
+                found.extend(cli::conflicts(pod, container));
+            }
         } else if !done {
             found.push(Refusal::new(
                 container.path(),
@@ -106,7 +110,7 @@ fn ports(container: Container<'_>, settings: &Settings) -> Vec<Refusal> {
         .collect()
 }
 
-/// Applications may mount only the token and the socket, read-only and at their fixed paths.
+/// Applications may mount only the token, the socket and the program `pawl`, read-only and at their fixed paths.
 fn mounts(container: Container<'_>) -> Vec<Refusal> {
     let is_given = |volume: Volume, mount: &Value| {
         mount["name"] == volume.0 && mount["mountPath"] == volume.1 && mount["readOnly"] == true
@@ -114,7 +118,7 @@ fn mounts(container: Container<'_>) -> Vec<Refusal> {
     let at = format!("{}.volumeMounts", container.path());
     let mut found = Vec::new();
     for mount in container.mounts() {
-        if is_given(TOKEN, mount) || is_given(SOCKET, mount) {
+        if is_given(TOKEN, mount) || is_given(SOCKET, mount) || cli::is_given(mount) {
             continue;
         }
         let name = mount["name"].as_str().unwrap_or_default();

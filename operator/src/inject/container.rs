@@ -10,7 +10,8 @@ use serde_json::{Value, json};
 use super::{
     Config,
     annotations::Settings,
-    volumes::{self, API_ACCESS, POLICIES, SECRETS, SOCKET, SOCKET_FILE, TOKEN, TOKEN_FILE},
+    cli,
+    volumes::{self, API_ACCESS, CLI, POLICIES, SECRETS, SOCKET, SOCKET_FILE, TOKEN, TOKEN_FILE},
 };
 
 /// User and group of the sidecar, the same as in its image.
@@ -34,6 +35,8 @@ pub(super) struct Needs {
     pub(super) token: bool,
     /// Whether the user requests the Unix socket.
     pub(super) socket: bool,
+    /// Whether the user requests the program `pawl`.
+    pub(super) cli: bool,
     /// Whether a policy refers to a Secret.
     pub(super) secrets: bool,
     /// Whether a policy uses the Kubernetes API as its backend.
@@ -107,6 +110,9 @@ fn environment(further: &[EnvVar], settings: &Settings, needs: Needs) -> Vec<Val
     if needs.socket {
         all.push(variable(env::SOCKET, SOCKET_FILE));
     }
+    if needs.cli {
+        all.push(variable(env::COPY_CLI, cli::COPY));
+    }
     if needs.token || needs.socket {
         all.push(variable(SHARED_FILES, "true"));
     }
@@ -121,6 +127,7 @@ fn mounts(needs: Needs) -> Vec<Value> {
         (needs.secrets, SECRETS.mount(true)),
         (needs.token, TOKEN.mount(false)),
         (needs.socket, SOCKET.mount(false)),
+        (needs.cli, CLI.mount(false)),
         (needs.api_access, API_ACCESS.mount(true)),
     ]
     .into_iter()
@@ -134,6 +141,8 @@ pub(super) struct Additions {
     pub(super) variables: Vec<(&'static str, String)>,
     /// The volumes with the files for the application.
     pub(super) volumes: Vec<volumes::Volume>,
+    /// Whether they get the program `pawl`.
+    pub(super) cli: bool,
 }
 
 impl Additions {
@@ -148,6 +157,7 @@ impl Additions {
         let mut given = Self {
             variables: vec![(env::URL, format!("http://127.0.0.1:{port}"))],
             volumes: Vec::new(),
+            cli: needs.cli,
         };
         if needs.token {
             given

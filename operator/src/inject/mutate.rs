@@ -18,7 +18,7 @@ use serde_json::{Value, json};
 use super::{
     Annotations, Config, amounts,
     annotations::{self, Settings},
-    conflicts,
+    cli, conflicts,
     container::{self, Additions, Needs},
     mesh::{self, Exempt},
     no_proxy,
@@ -82,6 +82,7 @@ fn inject(
     let needs = Needs {
         token: policies.iter().any(|p| p.spec.sidecar.auth == Auth::Token),
         socket: settings.socket,
+        cli: settings.cli,
         secrets: secrets.is_some(),
         api_access: policies
             .iter()
@@ -112,6 +113,7 @@ fn inject(
         secrets,
         needs.token.then(|| volumes::in_memory(volumes::TOKEN)),
         needs.socket.then(|| volumes::in_memory(volumes::SOCKET)),
+        needs.cli.then(cli::volume),
         needs.api_access.then(volumes::api_access),
     ];
     let volumes = volumes.into_iter().flatten().collect();
@@ -190,6 +192,7 @@ fn as_made(pod: Pod<'_>, sidecar: Container<'_>, settings: &Settings) -> Additio
     let needs = Needs {
         token: sidecar.variable(env::TOKEN_FILE).is_some() && has(volumes::TOKEN),
         socket: sidecar.variable(env::SOCKET).is_some() && has(volumes::SOCKET),
+        cli: sidecar.variable(env::COPY_CLI).is_some() && has(volumes::CLI),
         ..Needs::default()
     };
     let listen = sidecar.variable(env::LISTEN);
@@ -287,9 +290,10 @@ impl PatchBuilder {
             self.at(0, &at("env"), &container.value["env"], variables.collect());
             let has = |path: &str| container.mounts().iter().any(|m| m["mountPath"] == path);
             let lacking = additions.volumes.iter().filter(|volume| !has(volume.1));
-            let mounts = lacking.map(|volume| volume.mount(true)).collect();
+            let program = cli::lacking_mount(pod, container).filter(|_| additions.cli);
+            let mounts = lacking.map(|volume| volume.mount(true)).chain(program);
             let existing = &container.value["volumeMounts"];
-            self.last(&at("volumeMounts"), existing, mounts);
+            self.last(&at("volumeMounts"), existing, mounts.collect());
         }
         warnings
     }

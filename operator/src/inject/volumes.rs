@@ -22,13 +22,15 @@ pub(super) const SECRETS: Volume = Volume("pawl-secrets", "/etc/pawl/secrets");
 pub(super) const TOKEN: Volume = Volume("pawl-token", "/var/run/pawl/token");
 /// The Unix socket.
 pub(super) const SOCKET: Volume = Volume("pawl-socket", "/var/run/pawl/socket");
+/// The program `pawl`.
+pub(super) const CLI: Volume = Volume("pawl-cli", "/var/run/pawl/cli");
 /// The token of the pod's service account; mounted only into the sidecar.
 pub(super) const API_ACCESS: Volume = Volume(
     "pawl-api-access",
     "/var/run/secrets/kubernetes.io/serviceaccount",
 );
 /// All volumes.
-pub(super) const ALL: [Volume; 5] = [POLICIES, SECRETS, TOKEN, SOCKET, API_ACCESS];
+pub(super) const ALL: [Volume; 6] = [POLICIES, SECRETS, TOKEN, SOCKET, CLI, API_ACCESS];
 
 /// File of the bearer token.
 pub(super) const TOKEN_FILE: &str = "/var/run/pawl/token/token";

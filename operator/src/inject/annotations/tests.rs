@@ -27,6 +27,7 @@ fn missing_annotations_have_their_defaults() {
         image: None,
         resources: None,
         socket: false,
+        cli: false,
         bypass_mesh: None,
     };
     assert_eq!(settings, expected);
@@ -77,6 +78,12 @@ fn invalid_annotations_are_refused_with_the_remedy() {
             "yes",
             r#"pawl.dev/socket: `yes` is neither true nor false; use "true" or "false""#,
         ),
+        (
+            CLI,
+            "True",
+            "pawl.dev/cli: `True` is neither true nor false",
+        ),
+        (CLI, "", "pawl.dev/cli: `` is neither true nor false"),
         (
             IMAGE,
             "",

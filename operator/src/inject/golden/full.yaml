@@ -4,6 +4,7 @@ metadata:
   annotations:
     config.linkerd.io/skip-inbound-ports: 4567,4568,5601
     pawl.dev/admin-port: '5601'
+    pawl.dev/cli: 'true'
     pawl.dev/image: registry.example.org:5000/pawl/sidecar:2.0.0
     pawl.dev/injected: 1.2.3
     pawl.dev/policies: payments, leases,tree
@@ -43,6 +44,10 @@ spec:
     - mountPath: /var/run/pawl/socket
       name: pawl-socket
       readOnly: true
+    - mountPath: /usr/local/bin/pawl
+      name: pawl-cli
+      readOnly: true
+      subPath: pawl
   - env:
     - name: PAWL_URL
       value: http://127.0.0.1:5600
@@ -59,6 +64,10 @@ spec:
     - mountPath: /var/run/pawl/socket
       name: pawl-socket
       readOnly: true
+    - mountPath: /usr/local/bin/pawl
+      name: pawl-cli
+      readOnly: true
+      subPath: pawl
   initContainers:
   - env:
     - name: PAWL_POLICIES
@@ -82,6 +91,8 @@ spec:
       value: /var/run/pawl/token/token
     - name: PAWL_SOCKET
       value: /var/run/pawl/socket/pawl.sock
+    - name: PAWL_COPY_CLI
+      value: /var/run/pawl/cli/pawl
     - name: PAWL_SHARED_FILES
       value: 'true'
     image: registry.example.org:5000/pawl/sidecar:2.0.0
@@ -129,6 +140,8 @@ spec:
       name: pawl-token
     - mountPath: /var/run/pawl/socket
       name: pawl-socket
+    - mountPath: /var/run/pawl/cli
+      name: pawl-cli
     - mountPath: /var/run/secrets/kubernetes.io/serviceaccount
       name: pawl-api-access
       readOnly: true
@@ -148,6 +161,10 @@ spec:
     - mountPath: /var/run/pawl/socket
       name: pawl-socket
       readOnly: true
+    - mountPath: /usr/local/bin/pawl
+      name: pawl-cli
+      readOnly: true
+      subPath: pawl
   volumes:
   - emptyDir: {}
     name: data
@@ -218,6 +235,10 @@ spec:
       medium: Memory
       sizeLimit: 64Ki
     name: pawl-socket
+  - emptyDir:
+      medium: Memory
+      sizeLimit: 32Mi
+    name: pawl-cli
   - name: pawl-api-access
     projected:
       sources:

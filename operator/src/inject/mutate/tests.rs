@@ -7,6 +7,7 @@ use crate::inject::{
     refusal::joined,
 };
 
+mod cli;
 mod golden;
 mod meshes;
 mod properties;

@@ -40,6 +40,7 @@ fn golden_full() {
         "pawl.dev/port": "5600",
         "pawl.dev/admin-port": "5601",
         "pawl.dev/socket": "true",
+        "pawl.dev/cli": "true",
         "pawl.dev/image": "registry.example.org:5000/pawl/sidecar:2.0.0",
     });
     pod["spec"] = json!({

@@ -3,7 +3,12 @@
 
 use json_patch::PatchOperation;
 use pawl_crds::names::{annotations::INJECTED, env};
-use proptest::{collection::vec, option, prelude::*, sample::select};
+use proptest::{
+    collection::vec,
+    option,
+    prelude::*,
+    sample::{select, subsequence},
+};
 use serde_json::{Map, Value, json};
 
 use super::mutate;
@@ -27,7 +32,7 @@ fn variable() -> impl Strategy<Value = Value> {
 }
 
 fn container(list: &'static str) -> impl Strategy<Value = Value> {
-    let mount = "/[a-z]{1,5}".prop_map(|path| json!({"name": "data", "mountPath": path}));
+    let mount = "/[a-t]{1,5}".prop_map(|path| json!({"name": "data", "mountPath": path}));
     let port = (1..4000_u16).prop_map(|port| json!({"containerPort": port}));
     (
         option::of(vec(variable(), 0..4)),
@@ -72,9 +77,9 @@ fn pod() -> impl Strategy<Value = Value> {
         option::of(vec(container("initContainers"), 0..3)),
         vec(container("containers"), 1..4),
         option::of(vec(volume, 0..3)),
-        any::<bool>(),
+        subsequence(vec!["pawl.dev/socket", "pawl.dev/cli"], 0..=2),
     )
-        .prop_map(|(mut names, others, init, containers, volumes, socket)| {
+        .prop_map(|(mut names, others, init, containers, volumes, switches)| {
             names.sort_unstable();
             names.dedup();
             let mut annotations: Map<String, Value> = others
@@ -82,8 +87,8 @@ fn pod() -> impl Strategy<Value = Value> {
                 .map(|(name, value)| (name, value.into()))
                 .collect();
             annotations.insert("pawl.dev/policies".to_owned(), names.join(",").into());
-            if socket {
-                annotations.insert("pawl.dev/socket".to_owned(), "true".into());
+            for name in switches {
+                annotations.insert(name.to_owned(), "true".into());
             }
             let mut pod = json!({"metadata": {"annotations": annotations}, "spec": {"containers": containers, "x": [1]}});
             if let Some(init) = init {
