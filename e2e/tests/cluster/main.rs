@@ -28,6 +28,7 @@ mod holders;
 mod injection;
 mod install;
 mod ipv6;
+mod jobs;
 mod kube;
 mod lifecycle;
 mod locks;
@@ -61,6 +62,7 @@ const TESTS: &[Test] = tests![
     injection::a_pod_without_the_label_gets_nothing,
     injection::a_job_locks_with_its_first_request_and_completes,
     injection::a_bad_annotation_refuses_the_pod_with_the_reason,
+    [test_all] jobs::the_pages_migrate_once_run_a_cron_job_once_and_elect_one_leader,
     [test_all] bank::money_is_lost_without_a_lock,
     bank::nothing_is_lost_while_scaled_one_five_two,
     [test_all] bank::nothing_is_lost_with_any_backend,
