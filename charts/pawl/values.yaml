@@ -67,7 +67,7 @@ sidecar:
   resources:
     requests:
       cpu: 10m
-      memory: 32Mi
+      memory: 16Mi
     limits:
       memory: 256Mi
   # Whether connections to the backends' ports bypass a service mesh. The annotation `pawl.dev/bypass-mesh` overrides

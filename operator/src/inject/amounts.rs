@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use super::{pod::Pod, refusal::Refusal};
 
 /// The default resources. There is no limit on cpu, because a throttled sidecar renews late.
-pub const USUAL: &str = r#"{"requests":{"cpu":"10m","memory":"32Mi"},"limits":{"memory":"256Mi"}}"#;
+pub const USUAL: &str = r#"{"requests":{"cpu":"10m","memory":"16Mi"},"limits":{"memory":"256Mi"}}"#;
 
 /// Resources of a sidecar in a pod of the QoS class `Guaranteed`. The cpu limit is high, because a throttled sidecar renews late.
 const GUARANTEED: &str =

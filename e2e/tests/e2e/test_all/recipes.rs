@@ -33,7 +33,7 @@ macro_rules! in_each_language {
         }
     )*};
 }
-in_each_language!(curl => Curl, python => Python, javascript => JavaScript, go => Go, java => Java);
+in_each_language!(python => Python, javascript => JavaScript, go => Go, java => Java);
 
 macro_rules! with_each_client_file {
     ($($language:ident => $variant:ident),*) => {

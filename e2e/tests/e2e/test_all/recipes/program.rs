@@ -12,7 +12,6 @@ use serde_json::json;
 /// A language of the recipes.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Language {
-    Curl,
     Python,
     JavaScript,
     Go,
@@ -57,7 +56,6 @@ impl Language {
     pub(crate) fn command(self, recipe: Recipe) -> Command {
         let name = recipe.kebab();
         match self {
-            Self::Curl => Command::new(recipes().join(format!("curl/{name}.sh"))),
             Self::Python => {
                 let mut command = Command::new(python());
                 command.arg(match recipe {

@@ -77,7 +77,7 @@ impl Running {
 
     /// The same with the input that the command has.
     pub(super) fn start_with_input(mut command: Command) -> Self {
-        // Its own process group, so that a script's `curl` is killed too.
+        // Its own process group, so that its children are killed too.
         let mut child = command
             .process_group(0)
             .stdout(Stdio::piped())
