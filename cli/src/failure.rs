@@ -26,7 +26,7 @@ pub(crate) enum Failure {
     Done { token: u64, ago: Duration },
     #[error("lost the lock: {0}")]
     Lost(String),
-    #[error("the command succeeded, but was not marked as done in time, and may run again: {0}")]
+    #[error("the command succeeded, but was not marked as done, and may run again: {0}")]
     Unmarked(String),
     #[error("cannot run {program}: {source}")]
     Exec { program: String, source: io::Error },

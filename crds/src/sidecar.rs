@@ -25,8 +25,8 @@ pub enum Auth {
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 pub struct Sidecar {
     /// Which callers may use the lock API: None (every process of the pod) or Token (callers with the pod's bearer
-    /// token, which is mounted in memory into the application's containers). A pod that is bound to several policies
-    /// needs the token if at least one of them requires it. Default None.
+    /// token, which is mounted in memory into the application's containers). Only calls for this policy need it.
+    /// Default None.
     pub auth: Auth,
     /// Resources of the sidecar's container. Absent: the operator's default. A pod that is bound to several policies
     /// gets the largest value of each amount; the pod's own annotation takes precedence.

@@ -59,10 +59,14 @@ pub(super) fn supervise(
     if let Some(loss) = supervisor.loss.or(by_guard) {
         return Err(Failure::Lost(loss));
     }
-    if run.once && code == 0 {
-        supervisor.lease.mark()?;
-    } else {
-        supervisor.lease.release()?;
+    let is_done = run.once && code == 0;
+    if is_done && !signals.was_asked_to_end() {
+        return supervisor.lease.mark().map(|()| code);
+    }
+    supervisor.lease.release()?;
+    if is_done {
+        // Many programs stop early at such a signal, and still exit with 0.
+        return Err(Failure::Unmarked("a signal asked it to end".into()));
     }
     Ok(code)
 }

@@ -182,7 +182,7 @@ impl<'a> Waiter<'a> {
             |failure| format!("the holder is unknown: {failure}"),
             |state| show::holders(&state),
         );
-        self.report(&format!("waiting at place {place}: {state}"));
+        self.report(&format!("waiting at position {place}: {state}"));
     }
 
     fn report(&mut self, line: &str) {

@@ -68,6 +68,15 @@ fn a_command_that_exits_with_0_after_a_loss_leaves_no_mark() {
 }
 
 #[test]
+fn a_command_that_exits_with_0_after_term_leaves_no_mark() {
+    let (site, _sidecar) = Site::running();
+    let (mut wrapper, _) = site.hold("--once k", "trap 'exit 0' TERM");
+    wrapper.signal(Signal::TERM);
+    wrapper.fails(76, "a signal asked it to end");
+    site.run("--once k", "exit 4").exits(4);
+}
+
+#[test]
 fn a_success_that_is_not_marked_in_time_is_76() {
     let (redis, backend) = redis();
     let site = Site::new(&backend);

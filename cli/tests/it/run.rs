@@ -36,9 +36,9 @@ fn a_busy_key_is_75_or_is_waited_for_beyond_max_wait() {
     let _sidecar = site.sidecar(&[]);
     let (mut holder, _) = site.hold("--owner ann k", "");
     let mut first = site.run("k", "echo first >> order");
-    first.prints("waiting at place 1: k is held by ann (exclusive) since 20");
+    first.prints("waiting at position 1: k is held by ann (exclusive) since 20");
     let mut second = site.run("-w 2h30m k", "echo second >> order");
-    second.prints("waiting at place 2");
+    second.prints("waiting at position 2");
     site.pawl("run -n k -- true").fails(75, "held by ann");
     site.pawl("run -n -E 0 k -- false").exits(0);
     assert_eq!(site.pawl("run -q -w 0.2 k -- true").exits(75), "");

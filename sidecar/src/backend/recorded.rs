@@ -294,7 +294,7 @@ impl<S: Store> Recorded<S> {
         });
         let (next, revision) = match changed.await {
             // A record without room for the next attempt can still be released.
-            Err(error) if error.category() == Category::Full => {
+            Err(error) if error.category() == Category::Full && request.rest.is_zero() => {
                 let released = self.change(&request.key, |draft| {
                     was_owner = draft.release(request.hold);
                     Ok(None)

@@ -126,8 +126,7 @@ impl EngineState {
     ) -> Outcome {
         if !min_hold.is_zero() {
             self.seal(&granted.lease_id, min_hold);
-        }
-        if !granted.deadline.is_over(now) && self.leases.contains(&granted.lease_id) {
+        } else if !granted.deadline.is_over(now) && self.leases.contains(&granted.lease_id) {
             return Ok(granted);
         }
         let key = &granted.grants[0].key;

@@ -96,7 +96,14 @@ impl Engine {
         };
         let waiter = waiter.inspect_err(|error| service.metrics.refused(error.category()))?;
         shown.set(waiter.id());
-        let granted = waiter.await?;
+        let granted = match waiter.await {
+            // The run may have ended meanwhile, while its `minHold` or a plain lock keeps the key closed.
+            Err(held @ EngineError::Held { .. }) if !times.wait.is_zero() => {
+                let mark = self.ask_mark(&service, &key, None, started).await;
+                return Err(mark.ok().flatten().map_or(held, done));
+            }
+            granted => granted?,
+        };
 
         let id = granted.lease_id;
         let mut undelivered = Undelivered(self, Some(id));
@@ -140,7 +147,11 @@ impl Engine {
         let mark = self.ask_mark(&service, key, Some(new), until).await?;
         // An error means that the lease has ended meanwhile. The backend's answer counts.
         let _ = self.release(id, false).await;
-        let now = self.clock().now();
+        let (now, ended) = (self.clock().now(), &mut self.state().leases.ended);
+        if ended.check(id, End::Done).is_ok() {
+            // A repetition of this call was faster.
+            return Ok(());
+        }
         let end = if mark.is_some_and(|mark| mark.token == new.token) {
             let ends = now.saturating_add(new.keep);
             service.marks.borrow_mut().push(Reverse(ends));
@@ -148,7 +159,6 @@ impl Engine {
         } else {
             End::Lost(LossReason::NotOwner)
         };
-        let ended = &mut self.state().leases.ended;
         ended.change(now, *id, end);
         ended.check(id, End::Done)
     }

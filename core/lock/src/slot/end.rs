@@ -361,6 +361,16 @@ impl Slot {
                 is_overdue: false,
             };
         }
+        // After a failed release no call is made until the end of the `minHold`, so the last error says nothing about now.
+        if let Phase::Abandoning { attempt, .. } = &self.phase
+            && now < attempt.rests_until
+        {
+            return Refusal::Held {
+                holder: None,
+                retry_in: Some(attempt.rests_until.saturating_since(now)),
+                is_overdue: false,
+            };
+        }
         if let Some(error) = &self.last_error {
             return Refusal::Backend(Arc::clone(error));
         }

@@ -55,7 +55,8 @@ impl Slot {
     }
 
     /// Makes an exclusive lease the last one of its hold, and keeps the key closed until `min_hold` has passed since its grant. Returns
-    /// the id of the hold, which therefore stands for this lease alone; `None` if the slot does not have the lease.
+    /// the id of the hold, which therefore stands for this lease alone; `None` if the slot does not have the lease. An event must follow
+    /// if there is a `min_hold`.
     pub fn seal(&mut self, lease: LeaseRef, min_hold: Duration) -> Option<HoldId> {
         let (lease, Phase::Holding(hold)) = (self.leases.get(lease)?, &mut self.phase) else {
             return None;
@@ -63,6 +64,10 @@ impl Slot {
         hold.served = LEASES_PER_HOLD;
         hold.is_retained = false;
         if !min_hold.is_zero() {
+            // The ttl covers it only from the last call on, and a hold that served other leases is older than this grant.
+            if hold.token.lease(0) != Some(lease.token) {
+                hold.renew_at = lease.granted;
+            }
             // Servers count in whole milliseconds.
             let until = lease.granted.saturating_add(min_hold);
             hold.attempt.rests_until = until.saturating_add(Deadline::GRANULARITY);

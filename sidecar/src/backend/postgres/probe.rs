@@ -100,7 +100,7 @@ pub(super) fn findings(facts: &Facts, is_pooled: bool, mode: PostgresMode) -> Ve
         findings.push(Finding {
             reason: "DurabilityOff",
             is_fatal: false,
-            message: "fsync or full_page_writes is off: a crash of the server's machine can lose holds and tokens; switch \
+            message: "fsync or full_page_writes is off: a crash of the server's machine can lose locks and tokens; switch \
                       both on"
                 .to_owned(),
         });

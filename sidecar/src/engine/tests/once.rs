@@ -257,9 +257,57 @@ fn a_release_that_fails_does_not_end_the_min_hold() {
         let failure = Answer::Fail(Category::Connection, Outcome::Unknown);
         bench.script.set(Operation::Release, failure);
         bench.engine.release(&job, false).await.unwrap();
-        bench.pass_secs(4).await;
+        assert!(is_held(&bench, "a").await);
+        bench.pass(Duration::from_millis(3_900)).await;
         assert_eq!(bench.holders("a").await, 1);
         bench.pass(Duration::from_millis(100)).await;
         assert_eq!(bench.holders("a").await, 0);
+    });
+}
+
+#[test]
+fn the_min_hold_of_a_reused_hold_outlasts_the_death_of_its_sidecar() {
+    on_bench(SPEC, async |bench| {
+        let first = bench.grant("a").lease_id;
+        let wait = Some(Duration::from_secs(9));
+        let next = bench
+            .begin(
+                "a",
+                Options {
+                    wait,
+                    ..min_hold(10)
+                },
+            )
+            .unwrap();
+        bench.pass_secs(2).await;
+        bench.engine.release(&first, false).await.unwrap();
+        let _job = next.await.unwrap();
+        bench.script.set_all(&Answer::Silence);
+        bench.leap(Duration::from_millis(9_990));
+        assert_eq!(bench.holders("a").await, 1);
+    });
+}
+
+#[test]
+fn a_waiter_whose_time_ends_within_the_min_hold_finds_the_run_done() {
+    on_bench(SPEC, async |bench| {
+        let keep = once(0).keep;
+        let run = bench
+            .try_now(
+                "a",
+                Options {
+                    keep,
+                    ..min_hold(9)
+                },
+            )
+            .unwrap();
+        let mut waiter = bench.begin("a", once(2)).unwrap();
+        assert!(now(&mut waiter).is_none());
+        bench.engine.finish(&run.lease_id).await.unwrap();
+        bench.pass_secs(3).await;
+        assert!(matches!(
+            now(&mut waiter),
+            Some(Err(EngineError::Done { .. }))
+        ));
     });
 }
