@@ -983,7 +983,7 @@ spec:
                 properties:
                   auth:
                     default: None
-                    description: 'Which callers may use the lock API: None (every process of the pod) or Token (callers with the pod''s bearer token, which is mounted in memory into the application''s containers). A pod that is bound to several policies needs the token if at least one of them requires it. Default None.'
+                    description: 'Which callers may use the lock API: None (every process of the pod) or Token (callers with the pod''s bearer token, which is mounted in memory into the application''s containers). Only calls for this policy need it. Default None.'
                     enum:
                     - None
                     - Token

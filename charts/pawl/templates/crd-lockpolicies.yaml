@@ -818,6 +818,7 @@ spec:
                   allow:
                   - '**'
                   maxHeld: 10000
+                  maxMarks: 10000
                   maxWaiters: 10000
                   prefix: ''
                 description: Which keys may be locked, and how many at a time.
@@ -837,6 +838,13 @@ spec:
                   maxHeld:
                     default: 10000
                     description: Maximum number of keys that one sidecar holds at a time with this policy; above it an acquire is refused with 429. 1 to 100000. Default 10000.
+                    format: int64
+                    maximum: 100000
+                    minimum: 1
+                    type: integer
+                  maxMarks:
+                    default: 10000
+                    description: Maximum number of marks of finished runs that one sidecar has written and that still count; above it once is refused with 429. 1 to 100000. Default 10000.
                     format: int64
                     maximum: 100000
                     minimum: 1
@@ -899,6 +907,12 @@ spec:
                     minLength: 2
                     pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
                     type: string
+                  minHold:
+                    description: 'Time after the grant of an exclusive lease for which its key stays closed, even after a release. It raises a shorter ttl. At most maxTtl. Absent: none.'
+                    maxLength: 28
+                    minLength: 2
+                    pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                    type: string
                   renew:
                     default: Auto
                     description: 'Default for the renewal of a lease: Auto (the sidecar, every third of the ttl, until release, maxHold or idle) or Manual (the application). Default Auto.'
@@ -954,6 +968,10 @@ spec:
                   message: must not be shorter than lease.ttl
                   reason: FieldValueInvalid
                   rule: '!has(self.maxHold) || duration(self.maxHold) >= duration(self.ttl)'
+                - fieldPath: .minHold
+                  message: must not be longer than lease.maxTtl
+                  reason: FieldValueInvalid
+                  rule: '!has(self.minHold) || duration(self.minHold) <= duration(self.maxTtl)'
                 - fieldPath: .idle
                   message: must not be longer than lease.maxHold, which ends the lease first
                   reason: FieldValueInvalid
@@ -972,7 +990,7 @@ spec:
                 properties:
                   auth:
                     default: None
-                    description: 'Which callers may use the lock API: None (every process of the pod) or Token (callers with the pod''s bearer token, which is mounted in memory into the application''s containers). A pod that is bound to several policies needs the token if at least one of them requires it. Default None.'
+                    description: 'Which callers may use the lock API: None (every process of the pod) or Token (callers with the pod''s bearer token, which is mounted in memory into the application''s containers). Only calls for this policy need it. Default None.'
                     enum:
                     - None
                     - Token

@@ -47,7 +47,7 @@ spec:
         memory: 256Mi
       requests:
         cpu: 10m
-        memory: 32Mi
+        memory: 16Mi
     restartPolicy: Always
     securityContext:
       allowPrivilegeEscalation: false
