@@ -46,27 +46,22 @@ async fn of_redis(bench: &mut Bench) -> Result<(), Error> {
         .await?;
     bench.record("redis-cycle", Figure::new(cost.instructions / 1e3, ""))?;
 
-    // The sidecar answers a renewal by itself while its hold covers the ttl, so each one asks for a longer ttl.
-    let path = Sidecar::lock("renewed");
-    let lease = caller
-        .acquire(&path, r#"{"renew":"manual","ttl":"30s"}"#)
-        .await?;
-    let path = format!("/v1/leases/{}/renew", lease.id);
-    let mut renew = async |seconds: u32| {
-        let body = format!(r#"{{"ttl":"{seconds}s"}}"#);
-        caller.post(&path, &body, |_| Some(())).await
+    // The sidecar renews a lease of 300 ms ten times a second. Its acquire and release count too, so that no pause of the profiler costs the lease.
+    let mut hold = async |renewals: u32| {
+        let lease = caller
+            .acquire(&Sidecar::lock("renewed"), r#"{"ttl":"300ms"}"#)
+            .await?;
+        sleep(Duration::from_millis(100) * renewals).await;
+        caller.release(&lease.id).await
     };
-    // The first one loads the script.
-    renew(60).await?;
+    // This one loads the script.
+    hold(2).await?;
     let before = renewals(&sidecar).await?;
-    let longer = async {
-        for step in 1..=cycles / 10 {
-            renew(60 + 2 * step).await?;
-        }
-        Ok(())
-    };
     let profile = bench.folder.join("redis-renewal.callgrind");
-    let all = profiler.count(1, &profile, longer).await?.instructions;
+    let all = profiler
+        .count(1, &profile, hold(cycles / 10 + 2))
+        .await?
+        .instructions;
     let calls = renewals(&sidecar).await? - before;
     bench.record(
         "redis-renewal",
