@@ -7,6 +7,7 @@ use pawl_lock::{
     backend::{Category, Outcome},
     lease::Mode,
 };
+use tokio::time::timeout;
 
 use super::bench::{Answer, Bench, Gate, now, on_bench, settings, turns, wait};
 use crate::{
@@ -15,6 +16,7 @@ use crate::{
 };
 
 const SPEC: &str = "{backend: {memory: {}}, lease: {ttl: 10s, retain: 60s}}";
+const PATIENCE: Duration = Duration::from_secs(10);
 
 fn once(seconds: u64) -> Options {
     Options {
@@ -65,7 +67,7 @@ fn waiters_here_and_elsewhere_find_the_run_done_until_its_mark_ends() {
             .await
             .expect("the call can be repeated");
         let answers = futures::future::join_all(waiters);
-        let answers = tokio::time::timeout(Duration::from_secs(10), answers).await;
+        let answers = timeout(PATIENCE, answers).await;
         for answer in answers.expect("no waiter needs the clock") {
             let token = run.grants[0].token;
             assert!(matches!(answer, Err(EngineError::Done { mark, .. }) if mark.token == token));
@@ -74,7 +76,8 @@ fn waiters_here_and_elsewhere_find_the_run_done_until_its_mark_ends() {
         assert_eq!(one.holders("a").await, 0, "the key is not retained");
 
         one.leap(Duration::from_secs(1));
-        let plain = two.grant("a");
+        let plain = two.begin("a", Options::default()).unwrap();
+        let plain = timeout(PATIENCE, plain).await.unwrap().unwrap();
         assert!(matches!(
             one.try_now("a", once(0)),
             Err(EngineError::Done { .. })
@@ -85,7 +88,9 @@ fn waiters_here_and_elsewhere_find_the_run_done_until_its_mark_ends() {
         ));
         two.engine.release(&plain.lease_id, false).await.unwrap();
         one.pass_secs(19).await;
-        one.try_now("a", once(0)).unwrap();
+        // A write on a stale record is repeated after a pause.
+        let again = one.begin("a", once(0)).unwrap();
+        timeout(PATIENCE, again).await.unwrap().unwrap();
     });
 }
 
