@@ -55,10 +55,10 @@ pub async fn run(folder: &Path) -> Result<bool, Error> {
         count("same key: commands at Redis", commands[1], 0.05),
         count("fresh key: system calls", calls[0], 16.0),
         count("same key: system calls", calls[1], 7.0),
-        count("fresh key: instructions", fresh.instructions, 1.05e5),
-        count("same key: instructions", same.instructions, 4.2e4),
-        count("fresh key: allocations", fresh.allocations, 40.0),
-        count("same key: allocations", same.allocations, 10.0),
+        count("fresh key: instructions", fresh.instructions, 8.4e4),
+        count("same key: instructions", same.instructions, 3.2e4),
+        count("fresh key: allocations", fresh.allocations, 35.0),
+        count("same key: allocations", same.allocations, 8.0),
         count("memory of a waiter (KB)", waiter, 3.0),
     ];
     let table = table(&counts);
