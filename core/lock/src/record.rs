@@ -18,7 +18,7 @@ use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use serde_json::{Map, Value};
 
 use crate::{
-    FencingToken, HoldId, Key, Owner,
+    FencingToken, HoldId, Key, Owner, Ttl,
     backend::{Attempt, FenceVerdict},
     lease::Mode,
 };
@@ -230,6 +230,11 @@ impl Claim {
             rests_until_ms: None,
             unknown: Map::new(),
         }
+    }
+
+    /// Raises its ttl. It never falls, because a late call must not undo a newer one.
+    fn extend(&mut self, ttl: Ttl) {
+        self.ttl = self.ttl.max(ttl.as_duration());
     }
 
     /// Whether it holds the key.

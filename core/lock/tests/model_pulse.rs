@@ -29,6 +29,8 @@ enum Flaw {
     EndsAllAtOnce,
     /// A pulse is stopped before its ttl has passed.
     StopsEarly,
+    /// A missing heartbeat counts as stopped, without a placeholder that must stay silent first.
+    TrustsMissingHeartbeat,
 }
 
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
@@ -39,6 +41,8 @@ struct State {
     wire: BTreeSet<Message>,
     holder: Holder,
     taker: Taker,
+    /// Whether somebody may still delete the heartbeat's record.
+    may_delete: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
@@ -54,6 +58,7 @@ struct Pulse {
     version: u8,
     beats: u8,
     is_stopped: bool,
+    is_missing: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
@@ -83,6 +88,8 @@ enum Message {
     Stopped {
         beats: u8,
     },
+    /// Creates a placeholder if the heartbeat is missing.
+    Placeholder,
     Take {
         version: u8,
         at: u8,
@@ -126,12 +133,14 @@ enum Action {
     LookAtPulse,
     Stop,
     Take,
+    Delete,
 }
 
 struct Pulses {
     flaw: Flaw,
     end: u8,
     renewals: u8,
+    has_deletion: bool,
 }
 
 impl Model for Pulses {
@@ -150,7 +159,9 @@ impl Model for Pulses {
                 version: 1,
                 beats: 1,
                 is_stopped: false,
+                is_missing: false,
             },
+            may_delete: self.has_deletion,
             wire: BTreeSet::new(),
             holder: Holder {
                 until: TTL,
@@ -193,6 +204,9 @@ impl Model for Pulses {
         }
         if taker.until.is_some() {
             return;
+        }
+        if state.may_delete {
+            actions.push(Action::Delete);
         }
         let is_sent = |is_it: fn(&Message) -> bool| wire.iter().any(is_it);
         if taker.key.map(|(key, _)| key.version) != Some(state.key.version) {
@@ -241,6 +255,13 @@ impl Model for Pulses {
                 });
             }
             Action::LookAtKey => state.taker.key = Some((state.key, time)),
+            Action::LookAtPulse if state.pulse.is_missing => {
+                if self.flaw == Flaw::TrustsMissingHeartbeat {
+                    state.taker.stopped = Some(0);
+                } else {
+                    state.wire.insert(Message::Placeholder);
+                }
+            }
             Action::LookAtPulse => {
                 state.taker.pulse = Some((state.pulse, time));
                 if state.pulse.is_stopped {
@@ -254,6 +275,15 @@ impl Model for Pulses {
             Action::Take => {
                 let version = state.taker.key?.0.version;
                 state.wire.insert(Message::Take { version, at: time });
+            }
+            Action::Delete => {
+                state.may_delete = false;
+                state.pulse = Pulse {
+                    version: state.pulse.version + 1,
+                    beats: 0,
+                    is_stopped: false,
+                    is_missing: true,
+                };
             }
             Action::Deliver(message) => {
                 state.wire.remove(&message);
@@ -331,6 +361,7 @@ impl Pulses {
                     version: pulse.version + 1,
                     beats,
                     is_stopped: false,
+                    is_missing: false,
                 };
                 wire.insert(Message::Beaten {
                     version: pulse.version,
@@ -345,6 +376,10 @@ impl Pulses {
                 };
                 wire.insert(Message::Stopped { beats: pulse.beats });
             }
+            Message::Placeholder if pulse.is_missing => {
+                pulse.version += 1;
+                pulse.is_missing = false;
+            }
             Message::Take { version, at } if key.version == version => {
                 *key = Key {
                     version: version + 1,
@@ -355,7 +390,9 @@ impl Pulses {
             }
             // After a conflict the current version is known.
             Message::Renew { .. } if !key.is_taken => holder.key = key.version,
-            Message::Beat { .. } if !pulse.is_stopped => holder.pulse = pulse.version,
+            Message::Beat { .. } if !pulse.is_stopped && pulse.beats > 0 => {
+                holder.pulse = pulse.version
+            }
             // A lost hold stays lost.
             Message::Renewed {
                 version,
@@ -380,12 +417,13 @@ impl Pulses {
     }
 }
 
-fn is_safe(end: u8, renewals: u8) {
+fn is_safe(end: u8, has_deletion: bool) {
     let flaw = Flaw::None;
     let model = Pulses {
         flaw,
         end,
-        renewals,
+        renewals: 1,
+        has_deletion,
     };
     let checker = model.checker().threads(2).spawn_bfs().join();
     checker.assert_properties();
@@ -397,6 +435,7 @@ fn is_found(flaw: Flaw, end: u8) {
         end,
         // Only a hold that is written twice can keep an old number.
         renewals: 1 + u8::from(flaw == Flaw::KeepsOldAnchor),
+        has_deletion: flaw == Flaw::TrustsMissingHeartbeat,
     };
     let found = HasDiscoveries::AllOf(["one believer"].into());
     let checker = model.checker().finish_when(found).spawn_bfs().join();
@@ -405,7 +444,7 @@ fn is_found(flaw: Flaw, end: u8) {
 
 #[test]
 fn a_hold_on_a_pulse_has_one_believer() {
-    is_safe(3, 1);
+    is_safe(3, false);
 }
 
 #[test]
@@ -423,13 +462,23 @@ fn a_pulse_that_is_stopped_early_makes_two() {
     is_found(Flaw::StopsEarly, 4);
 }
 
+#[test]
+fn a_missing_heartbeat_that_counts_as_stopped_makes_two_holders() {
+    is_found(Flaw::TrustsMissingHeartbeat, 3);
+}
+
 /// These take a minute or more.
 mod test_all {
     use super::{Flaw, is_found, is_safe};
 
     #[test]
     fn a_hold_on_a_pulse_has_one_believer_for_longer() {
-        is_safe(4, 1);
+        is_safe(4, false);
+    }
+
+    #[test]
+    fn a_deleted_heartbeat_makes_no_second_holder() {
+        is_safe(3, true);
     }
 
     #[test]

@@ -28,7 +28,10 @@ use pawl_lock::{
         AbandonRequest, Abandoned, Acquired, Attempt, Category, Events, FenceVerdict, Finding,
         Inspection, Mark, NewMark, Outcome, Profile, ReleaseRequest, Released,
     },
-    record::{Draft, Fence, Form as _, Need, NoRoom, Unreadable, Version},
+    record::{
+        Draft, Fence, Form as _, Need, NoRoom, Unreadable, Version,
+        pulse::{self, Pulses},
+    },
 };
 use tokio::{
     sync::{Notify, Semaphore, SemaphorePermit},
@@ -216,37 +219,47 @@ impl<S: Store> Recorded<S> {
         Ok(known)
     }
 
-    /// Reads a pulse, or stops it.
+    /// Reads or stops the heartbeat of another process, and replaces it if it is missing.
     async fn find_out(&self, need: Need) -> Result<(), BackendError> {
-        let (Need::Look(id) | Need::Stop(id)) = need;
+        let Need { id, ttl, must_stop } = need;
         let name = Name::Pulse(id);
         self.cache.watch_pulse(id);
-        let saw = |stored: &Stored| {
-            let saw = self.cache.saw_pulse(id, stored);
-            saw.map_err(|why| unreadable(&self.store, &name, &why))
+
+        let wall = self.store.wall();
+        let random = (self.cache.random)();
+        let stop = self.cache.pulses(|pulses| pulses.stop(id, wall, random));
+        let mut current = match stop.filter(|_| must_stop) {
+            Some(stop) => self.overwrite_heartbeat(stop).await?,
+            None => self.store.read(&name).await?,
         };
-        let is_missing = match need {
-            Need::Stop(_) => false,
-            Need::Look(_) => match self.store.read(&name).await? {
-                Some(stored) => return saw(&stored),
-                None => true,
-            },
-        };
-        let (wall, random) = (self.store.wall(), (self.cache.random)());
-        let stop = self
-            .cache
-            .pulses(|pulses| pulses.stop(id, is_missing, wall, random));
-        let Some(stop) = stop else {
+        if current.is_none() {
+            let placeholder = Pulses::placeholder(id, ttl, wall, random);
+            current = self.overwrite_heartbeat(placeholder).await?;
+        }
+
+        let Some(current) = current else {
+            // The decision is made again, and asks again.
             return Ok(());
         };
+        self.cache
+            .saw_pulse(id, &current)
+            .map_err(|why| unreadable(&self.store, &name, &why))
+    }
+
+    /// Tries to write the heartbeat of another process. Returns what the server has afterwards.
+    async fn overwrite_heartbeat(
+        &self,
+        write: pulse::Write,
+    ) -> Result<Option<Stored>, BackendError> {
+        let name = Name::Pulse(write.id);
         let floor = self.store.floor().await?;
-        let put = Put::of(&name, stop.beat.value(), stop.version.as_ref(), floor);
-        let current = match self.store.write(put).await? {
-            Written::Done(version) => Some(Stored::new(stop.beat.value(), version)),
-            Written::Found(current) => current,
-            Written::Changed => self.store.read(&name).await?,
-        };
-        current.as_ref().map_or(Ok(()), saw)
+        let put = Put::of(&name, write.beat.value(), write.version.as_ref(), floor);
+
+        match self.store.write(put).await? {
+            Written::Done(version) => Ok(Some(Stored::new(write.beat.value(), version))),
+            Written::Found(current) => Ok(current),
+            Written::Changed => self.store.read(&name).await,
+        }
     }
 
     async fn acquire(&self, request: &Attempt) -> Result<Acquired, BackendError> {

@@ -41,11 +41,13 @@ pub struct View<'a> {
 
 /// A question about a pulse that must be answered before a decision counts.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Need {
-    /// Read it.
-    Look(PulseId),
-    /// Stop it, because it has not beaten for its ttl.
-    Stop(PulseId),
+pub struct Need {
+    /// The heartbeat.
+    pub id: PulseId,
+    /// The ttl of the holds that refer to it.
+    pub ttl: Duration,
+    /// Whether it must be stopped, because it was silent for that ttl. Otherwise it must be read.
+    pub must_stop: bool,
 }
 
 /// A record with the changes of one call.
@@ -101,9 +103,8 @@ impl<'a> Draft<'a> {
     /// [`NoRoom`].
     pub fn acquire(&mut self, request: &Attempt) -> Result<Acquired, NoRoom> {
         if let Some(index) = self.held(request.hold) {
-            let ttl = self.extended(index, request.ttl.as_duration());
             let claim = &mut self.record.claims[index];
-            claim.ttl = ttl;
+            claim.extend(request.ttl);
             claim.owner = request.owner.clone();
             self.write(index);
             return self.granted(index, None);
@@ -229,7 +230,8 @@ impl<'a> Draft<'a> {
         self.write(index);
     }
 
-    /// [`crate::Backend::renew`]. The hold refers to the pulse of this process from now on, if there is one.
+    /// [`crate::Backend::renew`]. From now on the hold refers to the heartbeat of this process, if
+    /// that is beating.
     ///
     /// # Errors
     /// [`NoRoom::Tokens`].
@@ -240,14 +242,17 @@ impl<'a> Draft<'a> {
         if request.is_token_wanted {
             self.record.token = self.next_token()?;
         }
-        let ttl = self.extended(index, request.ttl.as_duration());
         let (token, claim) = (self.record.token, &mut self.record.claims[index]);
         let token = request.is_token_wanted.then_some(token);
-        claim.ttl = ttl;
+        claim.extend(request.ttl);
         claim.token = token.unwrap_or(claim.token);
         claim.owner = request.owner.clone();
-        claim.pulse = self.view.pulses.anchor(ttl);
         self.write(index);
+
+        let claim = &mut self.record.claims[index];
+        if claim.pulse.is_none() {
+            claim.pulse = self.view.pulses.anchor(claim.ttl, self.view.now);
+        }
         Ok(Renewed::Extended {
             wanted: self.wanted(request.mode).map(|(_, wanted)| wanted),
             token: token.and_then(|token| BackendToken::try_new(token).ok()),
@@ -417,7 +422,7 @@ impl<'a> Draft<'a> {
         // Only beats that are sent from now on show that it expired.
         claim.pulse = claim
             .pulse
-            .and_then(|anchor| self.view.pulses.again(anchor));
+            .and_then(|anchor| self.view.pulses.again(anchor, claim.ttl));
         self.written.push(claim.id);
         self.is_changed = true;
     }
@@ -427,17 +432,6 @@ impl<'a> Draft<'a> {
         let is_held = |claim: &Claim| claim.is_held() && claim.rests_until_ms.is_none();
         let is_it = |claim: &Claim| claim.id == id && is_held(claim) && self.is_alive(claim);
         self.record.claims.iter().position(is_it)
-    }
-
-    /// At least `ttl`, and no less than the claim has: a late call must not undo a newer one.
-    fn extended(&self, index: usize, ttl: Duration) -> Duration {
-        let left = self.left(&self.record.claims[index]);
-        // Fractions of a millisecond are not stored.
-        if left <= ttl {
-            ttl
-        } else {
-            left + Duration::from_millis(1)
-        }
     }
 
     /// Larger than the last one, whatever the clock says. It is not below the clock, so that tokens also increase after the
@@ -476,16 +470,13 @@ impl<'a> Draft<'a> {
 
     /// When a claim that is in the way ends. Its pulse must be stopped if only that keeps it in the way.
     fn blocks_until(&self, claim: &Claim) -> Option<Instant> {
-        match (self.life(claim), claim.pulse) {
-            (Life::Unstopped(end), Some(anchor)) => {
-                let mut needs = self.needs.borrow_mut();
-                needs.retain(|need| *need != Need::Look(anchor.id));
-                drop(needs);
-                self.need(Need::Stop(anchor.id));
+        match self.life(claim) {
+            Life::Until(end) => Some(end),
+            Life::Unstopped(end) => {
+                self.need(claim, true);
                 Some(end)
             }
-            (Life::Until(end) | Life::Unstopped(end), _) => Some(end),
-            (Life::Over(_), _) => None,
+            Life::Over(_) => None,
         }
     }
 
@@ -510,7 +501,7 @@ impl<'a> Draft<'a> {
             return by(own);
         };
         if pulses.is_old(anchor.id, now) {
-            self.need(Need::Look(anchor.id));
+            self.need(claim, false);
         }
         match pulses.state(anchor.id) {
             Sighting::Unknown => Life::Until(own.max(now.saturating_add(claim.lasts()))),
@@ -521,19 +512,28 @@ impl<'a> Draft<'a> {
                 Life::Over(at)
             }
             Sighting::Stopped { .. } => by(own),
-            Sighting::Beats { since, ttl, is_own } => {
-                match by(own.max(since.saturating_add(ttl))) {
-                    Life::Over(end) if !is_own => Life::Unstopped(end),
-                    life => life,
-                }
-            }
+            Sighting::Own { until } => by(own.max(until)),
+            Sighting::Beats { since, ttl } => match by(own.max(since.saturating_add(ttl))) {
+                Life::Over(end) => Life::Unstopped(end),
+                life => life,
+            },
         }
     }
 
-    fn need(&self, need: Need) {
+    /// Records that the heartbeat of a claim must be read, or stopped.
+    fn need(&self, claim: &Claim, must_stop: bool) {
+        let Some(anchor) = claim.pulse else {
+            return;
+        };
+
         let mut needs = self.needs.borrow_mut();
-        if !needs.contains(&need) {
-            needs.push(need);
+        match needs.iter_mut().find(|need| need.id == anchor.id) {
+            Some(need) => need.must_stop |= must_stop,
+            None => needs.push(Need {
+                id: anchor.id,
+                ttl: claim.ttl,
+                must_stop,
+            }),
         }
     }
 }

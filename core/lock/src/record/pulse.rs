@@ -4,6 +4,11 @@
 //! A process that wants to take such a hold from a silent one first writes that the pulse has stopped, comparing the version that it saw
 //! unchanged for the ttl. This succeeds only if no beat came in between, and no later beat can succeed. So neither side needs a
 //! transaction on two records. `core/lock/tests/model_pulse.rs` checks all orders of these messages.
+//!
+//! A missing heartbeat record proves nothing about time: it may have been deleted right after a
+//! beat. Whoever misses it writes a [placeholder](Pulses::placeholder), which must then stay silent
+//! for the ttl like any other heartbeat. The owner's next beat fails, and it moves its holds to a
+//! new heartbeat.
 
 use std::{collections::HashMap, time::Duration};
 
@@ -32,7 +37,7 @@ pub struct Anchor {
 #[serde(rename_all = "camelCase")]
 pub struct Beat {
     format: u32,
-    /// The number of this beat.
+    /// The number of this beat, from 1. A placeholder has 0.
     beats: u64,
     /// The ttl of the holds that it extends.
     #[serde(rename = "ttlMs", with = "form::millis")]
@@ -61,14 +66,18 @@ pub struct Write {
 pub enum Sighting {
     /// Nothing.
     Unknown,
-    /// It beats.
+    /// It belongs to this process.
+    Own {
+        /// Until when its last acknowledged beat extends holds. That stands even if the heartbeat
+        /// was retired since.
+        until: Instant,
+    },
+    /// It belongs to another process, and may beat again.
     Beats {
-        /// When this process first saw the last beat, or sent it.
+        /// When this process first saw the last beat.
         since: Instant,
         /// How long a beat extends holds.
         ttl: Duration,
-        /// Whether it belongs to this process.
-        is_own: bool,
     },
     /// It never beats again.
     Stopped {
@@ -118,20 +127,9 @@ impl Pulses {
     /// The state of a pulse, as it was last seen.
     pub fn state(&self, id: PulseId) -> Sighting {
         if let Some(own) = self.own.iter().find(|own| own.id == id) {
-            return match (own.retired, own.since) {
-                // Claims that were written since then live on by their own write.
-                (Some(at), _) => Sighting::Stopped {
-                    beats: 0,
-                    ttl: Duration::ZERO,
-                    at,
-                },
-                (None, None) => Sighting::Unknown,
-                (None, Some(since)) => Sighting::Beats {
-                    since,
-                    ttl: own.ttl,
-                    is_own: true,
-                },
-            };
+            return own
+                .until()
+                .map_or(Sighting::Unknown, |until| Sighting::Own { until });
         }
         match self.others.get(&id) {
             None => Sighting::Unknown,
@@ -143,15 +141,15 @@ impl Pulses {
             Some(Other { beat, since, .. }) => Sighting::Beats {
                 since: *since,
                 ttl: beat.ttl,
-                is_own: false,
             },
         }
     }
 
-    /// When another process's pulse last beat, by its wall clock; `None` if it is unknown or has stopped.
+    /// When another process's heartbeat last beat, in milliseconds since 1970; `None` if it is
+    /// unknown, stopped or a placeholder.
     pub(super) fn beat_ms(&self, id: PulseId) -> Option<i64> {
         let beat = &self.others.get(&id)?.beat;
-        (!beat.is_stopped).then_some(beat.written_ms)
+        (!beat.is_stopped && beat.beats > 0).then_some(beat.written_ms)
     }
 
     /// Whether the pulse should be read (again).
@@ -178,42 +176,52 @@ impl Pulses {
         self.others.insert(id, known);
     }
 
-    /// The write that stops the pulse of a silent process. `is_missing` says that the server has no such record: it was
-    /// deleted long ago, or the answer is old, which only a write can tell.
-    pub fn stop(&self, id: PulseId, is_missing: bool, wall: i64, random: u64) -> Option<Write> {
-        let known = self.others.get(&id).filter(|_| !is_missing);
-        if known.is_none() && !is_missing {
-            return None;
-        }
-        let (beats, ttl) = known.map_or((u64::MAX, MEMORY), |known| {
-            (known.beat.beats, known.beat.ttl)
-        });
+    /// The write that stops the heartbeat of a silent process; `None` if it was never seen.
+    pub fn stop(&self, id: PulseId, wall: i64, random: u64) -> Option<Write> {
+        let known = self.others.get(&id)?;
         let beat = Beat {
-            format: FORMAT,
-            beats,
-            ttl,
             is_stopped: true,
             written_ms: wall,
             salt: random,
+            ..known.beat
         };
-        let version = known.map(|known| known.version.clone());
+        let version = Some(known.version.clone());
         Some(Write { id, beat, version })
     }
 
-    /// The reference of a hold with this ttl that is written now; `None` if no pulse of this process has beaten for such holds.
-    pub fn anchor(&self, ttl: Duration) -> Option<Anchor> {
-        let own = self.own.iter().find(|own| own.is_of(ttl))?;
-        own.since?;
-        Some(Anchor {
-            id: own.id,
-            beats: own.sent,
-        })
+    /// The write that replaces a missing heartbeat of holds with this ttl. It succeeds only if the
+    /// record is really missing, which a read from a lagging replica cannot prove.
+    pub fn placeholder(id: PulseId, ttl: Duration, wall: i64, random: u64) -> Write {
+        let beat = Beat {
+            format: FORMAT,
+            beats: 0,
+            ttl,
+            is_stopped: false,
+            written_ms: wall,
+            salt: random,
+        };
+        Write {
+            id,
+            beat,
+            version: None,
+        }
     }
 
-    /// The same reference in a claim that is written again.
-    pub(super) fn again(&self, anchor: Anchor) -> Option<Anchor> {
+    /// The reference to attach to a hold with this ttl; `None` unless a heartbeat of this process
+    /// extends such holds at `now`.
+    pub(super) fn anchor(&self, ttl: Duration, now: Instant) -> Option<Anchor> {
+        let own = self.own.iter().find(|own| own.is_of(ttl))?;
+        own.is_beating(now).then(|| own.anchor())
+    }
+
+    /// The updated reference for a claim that is written again with this ttl; `None` if the
+    /// heartbeat was retired or has another ttl.
+    ///
+    /// A heartbeat that is merely late keeps its claims. Otherwise a delayed write could detach a
+    /// claim while renewals rely on the heartbeat.
+    pub fn again(&self, anchor: Anchor, ttl: Duration) -> Option<Anchor> {
         let own = self.own.iter().find(|own| own.id == anchor.id)?;
-        self.anchor(own.ttl).filter(|now| now.id == anchor.id)
+        own.is_of(ttl).then(|| own.anchor())
     }
 
     /// When the last answered beat for holds with this ttl was sent.
@@ -250,10 +258,7 @@ impl Pulses {
             self.own.len() - 1
         });
         let own = &mut self.own[index];
-        if own
-            .since
-            .is_some_and(|since| since.saturating_add(ttl) <= now)
-        {
+        if own.until().is_some_and(|until| until <= now) {
             self.retire(index, now);
             return None;
         }
@@ -283,7 +288,7 @@ impl Pulses {
     }
 
     /// Notes that the server had another record. Answers whether the pulse goes on: an earlier beat arrived whose answer was
-    /// lost. Otherwise another process has stopped it, or the server has lost a beat that it had answered.
+    /// lost. Otherwise it was stopped or deleted, or the server has lost a beat that it had answered.
     pub fn was_refused(
         &mut self,
         write: &Write,
@@ -309,9 +314,20 @@ impl Pulses {
 }
 
 impl OwnPulse {
+    /// Until when its last acknowledged beat extends holds.
+    fn until(&self) -> Option<Instant> {
+        self.since.map(|since| since.saturating_add(self.ttl))
+    }
+
     fn is_beating(&self, now: Instant) -> bool {
-        let end = self.since.map(|since| since.saturating_add(self.ttl));
-        self.retired.is_none() && end > Some(now)
+        self.retired.is_none() && self.until() > Some(now)
+    }
+
+    const fn anchor(&self) -> Anchor {
+        Anchor {
+            id: self.id,
+            beats: self.sent,
+        }
     }
 
     /// Whether it beats for holds with this ttl.

@@ -331,9 +331,8 @@ impl Cache {
             && !request.is_confirming
             && claim.ttl >= request.ttl.as_duration()
             && claim.owner == request.owner;
-        let pulse = state.pulses.state(claim.pulse?.id);
-        let is_own = matches!(pulse, Pulse::Beats { is_own: true, .. });
-        (claim.is_held() && is_same && is_own).then_some(claim.ttl)
+        let is_attached = state.pulses.again(claim.pulse?, claim.ttl).is_some();
+        (claim.is_held() && is_same && is_attached).then_some(claim.ttl)
     }
 
     /// Whether the server has shown the record since `since`.

@@ -1,8 +1,9 @@
 //! Simulated worlds: sidecars with real slots share a faulty store, and the checks are about what applications believed.
 //!
-//! Messages are lost, late and repeated; processes freeze, die and are cut off; boot clocks run at different rates, and wall clocks
-//! jump by an hour; watches report old states; unused records are deleted; a backup is restored; one sidecar has a newer version.
-//! Each [`Flaw`] removes one safeguard, and the checks must find that.
+//! Messages are lost, late and repeated; processes freeze, die and are cut off; boot clocks run at
+//! different rates, and wall clocks jump by days, with no server clock to correct them; watches
+//! report old states; unused records and live heartbeats are deleted; a backup is restored; one
+//! sidecar has a newer version. Each [`Flaw`] removes one safeguard, and the checks must find that.
 //!
 //! `PAWL_WORLDS=1000` runs more worlds, and `PAWL_SEED=7` begins with this one.
 
@@ -176,7 +177,7 @@ async fn apply(sidecar: Shared, keys: Vec<Key>, log: Arc<Log>, is_slow: bool, st
             log.beliefs.lock()[index].ended = Some(Instant::now());
             let release = Event::Release {
                 lease: grant.lease,
-                confirm: false,
+                confirm: chance(30),
             };
             sidecar.tell(&keys[key], Message::Event(release));
         }
@@ -223,7 +224,7 @@ fn own_key(process: &Process, ttl: u64) -> Key {
     Key::try_new(&format!("own/{}/{ttl}", process.number)).unwrap()
 }
 
-/// Cuts off, freezes and kills sidecars, and sets their wall clocks.
+/// Cuts off, freezes and kills sidecars, sets their wall clocks, and deletes their heartbeats.
 async fn disturb(
     world: Arc<World>,
     sidecars: Vec<Shared>,
@@ -237,10 +238,11 @@ async fn disturb(
         sleep(millis(between(200, 3_000))).await;
         let victim = usize::try_from(between(0, sidecars.len() as u64 - 1)).unwrap();
         let sidecar = Arc::clone(&sidecars[victim].lock());
-        match between(0, 9) {
+        match between(0, 10) {
             0..2 => sidecar.process.cut_off(millis(between(100, 6_000))),
             2..6 => sidecar.process.freeze(millis(between(50, 2_500))),
-            6..8 => sidecar.process.set_wall_clock(),
+            6..8 => sidecar.process.set_wall_clock(random_skew()),
+            8 => world.delete_heartbeats(),
             _ => {
                 sidecar.process.is_dead.store(true, Ordering::Relaxed);
                 number += 1;
@@ -248,6 +250,13 @@ async fn disturb(
             }
         }
     }
+}
+
+/// A clock error of up to an hour or up to three days, in milliseconds.
+fn random_skew() -> i64 {
+    let hours = if chance(50) { 1 } else { 72 };
+    let skew = i64::try_from(between(0, hours * 3_600_000)).unwrap();
+    if chance(50) { skew } else { -skew }
 }
 
 type Holders = Arc<Mutex<JoinSet<()>>>;
@@ -314,6 +323,9 @@ async fn run(number: u64, flaw: Flaw) -> Result<(), String> {
     let restored = Instant::now();
     while tasks.join_next().await.is_some() {}
     world.is_faulty.store(false, Ordering::Relaxed);
+    for sidecar in &sidecars {
+        sidecar.lock().process.set_wall_clock(0);
+    }
     if world.has_lost_field.load(Ordering::Relaxed) {
         return Err("the field of a newer version was lost".to_owned());
     }

@@ -1,10 +1,12 @@
 //! Orders of events that random worlds reach too rarely.
 
 use pawl_lock::{
-    Backend as _, BackendToken, HoldId,
+    Backend as _, BackendToken, Deadline, HoldId,
     backend::{
         Acquired, Attempt, BackendEvent, Events, NewMark, Place, ReleaseRequest, RenewRequest,
+        Renewed,
     },
+    record::{Form as _, Record},
 };
 
 use super::{costs::calm, world::Wire, *};
@@ -72,6 +74,11 @@ impl Recorded<Wire> {
     }
 
     async fn extend(&self, request: &Attempt) {
+        self.renew_hold(request, false).await;
+    }
+
+    /// Renews a hold, and asserts that it was still held.
+    async fn renew_hold(&self, request: &Attempt, is_confirming: bool) {
         let Attempt {
             key,
             hold,
@@ -88,9 +95,28 @@ impl Recorded<Wire> {
             owner,
             token: BackendToken::MAX,
             is_token_wanted: false,
-            is_confirming: false,
+            is_confirming,
         };
-        self.renew(&request).await.unwrap();
+        let renewed = self.renew(&request).await.unwrap();
+        assert_ne!(renewed, Renewed::NotOwner);
+    }
+
+    /// Renews a hold for three ttls, so that only its heartbeat keeps it alive. Returns the expiry
+    /// that the last renewal promised.
+    async fn hold_for_a_while(&self, request: &Attempt) -> Instant {
+        let ttl = request.ttl.as_duration();
+        let mut renewed_at = Instant::now();
+        for _ in 0..9 {
+            sleep(ttl / 3).await;
+            renewed_at = Instant::now();
+            self.extend(request).await;
+        }
+        renewed_at + Deadline::validity(request.ttl)
+    }
+
+    async fn record_of(&self, key: &Key) -> Option<Record> {
+        let stored = self.store.read(&Name::Lock(key.clone())).await.unwrap()?;
+        Some(Record::parse(&stored.value).unwrap())
     }
 
     async fn let_go(&self, request: &Attempt) {
@@ -212,4 +238,56 @@ async fn a_record_stays_for_as_long_as_its_mark_and_the_next_job_sweeps_it() {
     b.mark(&Key::try_new("next").unwrap(), None).await.unwrap();
     sleep(millis(1_000)).await;
     assert!(b.store.read(&name).await.unwrap().is_none());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_confirming_renewal_attaches_no_claim_to_a_silent_heartbeat() {
+    let [a] = backends();
+    let earlier = short();
+    assert!(a.gets(&earlier).await);
+    a.extend(&earlier).await;
+    a.let_go(&earlier).await;
+    sleep(Duration::from_hours(1)).await;
+
+    let hold = short();
+    assert!(a.gets(&hold).await);
+    a.renew_hold(&hold, true).await;
+
+    let record = a.record_of(&hold.key).await.unwrap();
+    assert_eq!(record.claim(hold.hold).unwrap().pulse, None);
+}
+
+/// The holder dies right after a beat, and its heartbeat is deleted.
+#[tokio::test(start_paused = true)]
+async fn a_missing_heartbeat_frees_a_key_after_one_ttl() {
+    for has_seen_heartbeat in [false, true] {
+        let [a, b] = backends();
+        let hold = short();
+        assert!(a.gets(&hold).await);
+        a.extend(&hold).await;
+        if has_seen_heartbeat {
+            b.inspect(&hold.key).await.unwrap();
+        }
+        let expiry = a.hold_for_a_while(&hold).await;
+
+        a.store.world.delete_heartbeats();
+        let waited = b.time_to_get(&short()).await;
+
+        assert!(Instant::now() >= expiry, "granted after {waited:?}");
+        assert!(waited < millis(1_500), "granted after {waited:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_hold_survives_the_deletion_of_its_heartbeat() {
+    let [a, b] = backends();
+    let hold = short();
+    assert!(a.gets(&hold).await);
+    a.hold_for_a_while(&hold).await;
+
+    a.store.world.delete_heartbeats();
+
+    assert!(!b.gets(&short()).await);
+    a.hold_for_a_while(&hold).await;
+    assert!(!b.gets(&short()).await);
 }

@@ -67,13 +67,13 @@ pub(super) enum Flaw {
 impl Flaw {
     /// Each flaw, and a world in which it shows.
     pub(super) const ALL: [(Self, u64); 8] = [
-        (Self::TrustsWallClocks, 4),
+        (Self::TrustsWallClocks, 1),
         (Self::WritesAnyVersion, 1),
         (Self::ForgetsFloor, 1),
-        (Self::CountsFromBefore, 16),
-        (Self::DeletesAnyVersion, 46),
-        (Self::StopsEarly, 3),
-        (Self::StopsAnyVersion, 1030),
+        (Self::CountsFromBefore, 18),
+        (Self::DeletesAnyVersion, 19),
+        (Self::StopsEarly, 18),
+        (Self::StopsAnyVersion, 7),
         (Self::DropsFields, 1),
     ];
 }
@@ -193,6 +193,15 @@ impl World {
         sleep(after).await;
         let mut state = self.state.lock();
         (state.records, state.floor) = backup;
+        state.deletions += 1;
+    }
+
+    /// Deletes all heartbeat records, as a lifecycle rule or an administrator might.
+    pub(super) fn delete_heartbeats(&self) {
+        let mut state = self.state.lock();
+        state
+            .records
+            .retain(|name, _| !matches!(name, Name::Pulse(_)));
         state.deletions += 1;
     }
 
@@ -320,8 +329,9 @@ impl Process {
         Clock::simulated(move || process.now())
     }
 
-    pub(super) fn set_wall_clock(&self) {
-        *self.skew.lock() = i64::try_from(between(0, 7_200_000)).unwrap() - 3_600_000;
+    /// Sets its wall clock `skew_ms` ahead of the true time.
+    pub(super) fn set_wall_clock(&self, skew_ms: i64) {
+        *self.skew.lock() = skew_ms;
     }
 
     pub(super) fn freeze(&self, time: Duration) {

@@ -1,0 +1,185 @@
+//! The server's wall clock, which all sidecars of a scope share.
+//!
+//! No lease depends on wall time. But marks, fences and `minHold` outlive the processes that could
+//! observe their age, so they are stamped with a time, and another machine compares it later. Both
+//! sides use the server's clock for that, so a node whose own clock is wrong harms nobody.
+//!
+//! The estimate follows Cristian's algorithm ("Probabilistic clock synchronization", 1989): the
+//! server read its clock at some instant between the request and the response.
+
+use std::time::Duration;
+
+use k8s_openapi::jiff::fmt::rfc2822;
+use parking_lot::Mutex;
+use pawl_kit::clock::Clock;
+use pawl_lock::Instant;
+
+/// How far outside the measured bounds the local clock may be, in milliseconds. A synchronized
+/// clock is more precise than a `Date` header, which web servers cache for up to a second, and the
+/// order of waiters needs that precision.
+const TOLERANCE_MS: i64 = 1_000;
+
+/// An estimate of the server's wall clock.
+pub(crate) struct ServerClock {
+    clock: Clock,
+    /// `None` until the server has shown its clock.
+    offset: Mutex<Option<OffsetBounds>>,
+}
+
+/// One reading of the server's wall clock.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct ServerTime {
+    /// Milliseconds since 1970, rounded down to the resolution.
+    unix_ms: i64,
+    resolution_ms: i64,
+}
+
+/// The bounds of the server's wall clock minus the local boot clock, in milliseconds.
+#[derive(Clone, Copy)]
+struct OffsetBounds {
+    min: i64,
+    max: i64,
+}
+
+impl ServerTime {
+    /// A reading in milliseconds since 1970.
+    pub(crate) const fn from_unix_millis(unix_ms: i64) -> Self {
+        Self {
+            unix_ms,
+            resolution_ms: 1,
+        }
+    }
+
+    /// Parses the value of a `Date` header (RFC 9110, section 6.6.1).
+    pub(crate) fn from_http_date(value: &[u8]) -> Option<Self> {
+        let date = rfc2822::DateTimeParser::new().parse_timestamp(value).ok()?;
+        Some(Self {
+            unix_ms: date.as_millisecond(),
+            resolution_ms: 1_000,
+        })
+    }
+}
+
+impl ServerClock {
+    pub(crate) fn new(clock: Clock) -> Self {
+        Self {
+            clock,
+            offset: Mutex::default(),
+        }
+    }
+
+    /// Records the time in a response that has just arrived, whose request left at `sent`.
+    pub(crate) fn observe(&self, sent: Instant, time: ServerTime) {
+        let measured = OffsetBounds {
+            min: time.unix_ms.saturating_sub(millis(self.clock.now())),
+            max: time.unix_ms.saturating_sub(millis(sent) - time.resolution_ms),
+        };
+
+        // Readings that agree narrow the bounds, so one slow response costs no precision. One that
+        // contradicts them means that a clock was set or has drifted, and replaces them.
+        let mut offset = self.offset.lock();
+        let narrowed = offset.and_then(|known| known.intersection(measured));
+        *offset = Some(narrowed.unwrap_or(measured));
+    }
+
+    /// Like [`Self::observe`], for the `Date` header of a response if it has one.
+    pub(crate) fn observe_date(&self, sent: Instant, headers: &http::HeaderMap) {
+        let date = headers.get(http::header::DATE);
+        if let Some(time) = date.and_then(|date| ServerTime::from_http_date(date.as_bytes())) {
+            self.observe(sent, time);
+        }
+    }
+
+    /// The server's time in milliseconds since 1970, within two seconds and a round trip.
+    ///
+    /// This is the local wall clock if that agrees with the server's, or if the server has not
+    /// shown its clock.
+    pub(crate) fn unix_millis(&self) -> i64 {
+        self.correct(self.clock.wall().unix_millis())
+    }
+
+    /// By how much the local wall clock is being corrected. Zero if it agrees with the server's.
+    pub(crate) fn correction(&self) -> Duration {
+        let local = self.clock.wall().unix_millis();
+        Duration::from_millis(self.correct(local).abs_diff(local))
+    }
+
+    fn correct(&self, local_ms: i64) -> i64 {
+        let Some(offset) = *self.offset.lock() else {
+            return local_ms;
+        };
+
+        let boot_ms = millis(self.clock.now());
+        let earliest = offset.min.saturating_add(boot_ms - TOLERANCE_MS);
+        let latest = offset.max.saturating_add(boot_ms + TOLERANCE_MS);
+        local_ms.clamp(earliest, latest)
+    }
+}
+
+impl OffsetBounds {
+    fn intersection(self, other: Self) -> Option<Self> {
+        let min = self.min.max(other.min);
+        let max = self.max.min(other.max);
+        (min <= max).then_some(Self { min, max })
+    }
+}
+
+fn millis(instant: Instant) -> i64 {
+    (instant.as_nanos() / 1_000_000).cast_signed()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const HOUR_MS: i64 = 3_600_000;
+
+    /// A reading of a server whose clock is `ahead_ms` ahead of `clock`.
+    fn reading(clock: &Clock, ahead_ms: i64) -> ServerTime {
+        ServerTime::from_unix_millis(clock.wall().unix_millis() + ahead_ms)
+    }
+
+    /// How far the estimate is from that server's clock.
+    fn error_ms(estimate: &ServerClock, ahead_ms: i64) -> i64 {
+        (estimate.unix_millis() - reading(&estimate.clock, ahead_ms).unix_ms).abs()
+    }
+
+    #[test]
+    fn a_local_clock_that_agrees_keeps_its_precision() {
+        let (clock, hand) = Clock::manual();
+        let estimate = ServerClock::new(clock.clone());
+        hand.advance(Duration::from_millis(1_900));
+        assert_eq!(error_ms(&estimate, 0), 0);
+
+        let cached = ServerTime::from_http_date(b"Thu, 01 Jan 2026 00:00:00 GMT").unwrap();
+        estimate.observe(clock.now(), cached);
+
+        assert_eq!(error_ms(&estimate, 0), 0);
+        assert_eq!(estimate.correction(), Duration::ZERO);
+    }
+
+    #[test]
+    fn the_estimate_follows_a_server_whose_clock_is_set() {
+        let (clock, hand) = Clock::manual();
+        let estimate = ServerClock::new(clock.clone());
+        for ahead_ms in [4 * HOUR_MS, -4 * HOUR_MS, 0] {
+            estimate.observe(clock.now(), reading(&clock, ahead_ms));
+            hand.advance(Duration::from_hours(1));
+            assert!(error_ms(&estimate, ahead_ms) <= TOLERANCE_MS + 1);
+        }
+    }
+
+    #[test]
+    fn a_response_that_is_read_after_a_pause_costs_no_precision() {
+        let (clock, hand) = Clock::manual();
+        let estimate = ServerClock::new(clock.clone());
+        estimate.observe(clock.now(), reading(&clock, HOUR_MS));
+
+        let sent = clock.now();
+        let time = reading(&clock, HOUR_MS);
+        hand.advance(Duration::from_mins(10));
+        estimate.observe(sent, time);
+
+        assert!(error_ms(&estimate, HOUR_MS) <= TOLERANCE_MS);
+    }
+}
