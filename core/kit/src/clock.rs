@@ -78,7 +78,7 @@ impl Clock {
         }
     }
 
-    /// The wall time, for display. No decision may depend on it.
+    /// The wall time. It may jump, so no lease may depend on it.
     pub fn wall(&self) -> Wall {
         match &self.0 {
             Source::System => Wall(jiff::Timestamp::now()),

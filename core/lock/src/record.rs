@@ -9,6 +9,9 @@
 //! claim; the owner counts from before it sent it ([`crate::observation`]). A hold that is renewed refers to the heartbeat of
 //! its process, its [pulse], and then lives as long as that does.
 //!
+//! Wall times in a record come from the server's clock. They end marks and `minHold`, order the
+//! queue, and tell a sweep what is unused. No lease and no token depends on them.
+//!
 //! # Format
 //! JSON, see `docs/development/servers.md`. A record of a newer [`FORMAT`] is refused and never rewritten. Unknown fields are kept.
 
@@ -46,9 +49,9 @@ pub struct Record {
     /// The key. Some servers know the record only by a hash of it.
     pub key: String,
     /// A number that grows with each write, times 2^20, plus a random number. So no two writes are alike, and the larger one is
-    /// newer. It begins with the wall clock, so that it is larger than that of a record which was deleted.
+    /// newer. It begins above the floor, so that it is larger than that of a deleted record.
     pub revision: u64,
-    /// When it was written, in milliseconds since 1970 by the writer's clock. Only the deletion of unused records reads it.
+    /// When it was written, in milliseconds since 1970. Only the deletion of unused records reads it.
     pub written_ms: i64,
     /// The last token that was granted.
     pub token: u64,
@@ -61,8 +64,8 @@ pub struct Record {
     unknown: Map<String, Value>,
 }
 
-/// A [`Mark`](crate::backend::Mark). Its times are milliseconds since 1970 by the writer's clock, because it outlives the processes
-/// that could observe it.
+/// A [`Mark`](crate::backend::Mark). Its times are milliseconds since 1970, because it outlives
+/// the processes that could observe it.
 #[derive(Clone, Copy, PartialEq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 struct Done {
@@ -205,6 +208,12 @@ impl Record {
     /// Whether it has a mark that counts at `wall`, in milliseconds since 1970.
     pub fn is_marked(&self, wall: i64) -> bool {
         self.done.is_some_and(|done| wall < done.until_ms)
+    }
+
+    /// The floor that must be stored before this record is deleted, so that neither the tokens nor
+    /// the revisions of its key fall.
+    pub fn floor(&self) -> u64 {
+        self.token.max(self.revision >> 20)
     }
 
     /// The claim of an attempt.

@@ -185,7 +185,7 @@ impl Store for BucketStore {
     }
 
     fn wall(&self) -> i64 {
-        self.client.config.clock.wall().unix_millis()
+        self.client.server_clock.unix_millis()
     }
 
     async fn watch(&self, cache: &Cache) {
@@ -238,7 +238,9 @@ impl Store for BucketStore {
     async fn check(&self) -> Result<Vec<Finding>, BackendError> {
         self.client.reload();
         self.floor.read(self).await?;
-        self.findings().await
+        let mut findings = self.findings().await?;
+        findings.extend(self.client.server_clock.finding());
+        Ok(findings)
     }
 }
 

@@ -3,7 +3,7 @@
 //! * **One key a record** ([`name`]). Its version is the revision that last wrote it, which never returns.
 //! * **One transaction a write.** It also compares the scope's own key ([`base`]), which changes before unused records are deleted.
 //! * **A restored cluster** grants nothing for the longest ttl ([`trust`], [`base`]).
-//! * **Tokens** are not below the wall clock, which is bounded by the server's.
+//! * **Tokens** are not below the server's wall clock.
 //!
 //! # What it must not do
 //! Use a lease for a lock: a stuck leader of some versions ends them early. Write on a state that another cluster answered. Connect
@@ -29,6 +29,7 @@ pub use super::Login;
 use super::recorded::{
     Recorded,
     cache::Cache,
+    server_clock::ServerClock,
     store::{Name, Page, Put, Store, Stored, Written},
     unreadable,
 };
@@ -95,6 +96,7 @@ impl Etcd {
                 Cluster {
                     config: config.clone(),
                     endpoints,
+                    server_clock: ServerClock::new(clock.clone()),
                 },
                 Arc::default(),
             ),
@@ -150,7 +152,6 @@ impl EtcdStore {
     /// Reads the scope's own keys, which needs a leader and the permission, and writes them if they are missing or if the
     /// cluster was restored.
     async fn greet(&self, link: &Arc<Link>) -> Result<(), BackendError> {
-        self.trust.note_clock(link.made, link.about.wall);
         for _ in 0..MAX_TRIES {
             let floor = self.trust.revision();
             let (header, base) = self.read_base(link).await?;
@@ -342,8 +343,7 @@ impl Store for EtcdStore {
     }
 
     fn wall(&self) -> i64 {
-        let clock = &self.config.clock;
-        self.trust.wall(clock.now(), clock.wall().unix_millis())
+        self.connections.dial().server_clock.unix_millis()
     }
 
     async fn watch(&self, cache: &Cache) {

@@ -20,6 +20,7 @@ use super::{
         Recorded,
         cache::Cache,
         floor::KnownFloor,
+        server_clock::ServerClock,
         store::{Name, Page, Put, Store, Stored, Written},
     },
 };
@@ -45,6 +46,7 @@ pub struct KubernetesStore {
     leases: Leases,
     link: Link<ApiAccess>,
     floor: KnownFloor,
+    server_clock: ServerClock,
     rights: check::Rights,
 }
 
@@ -56,6 +58,7 @@ impl Kubernetes {
             leases: Leases::new(config.scope.clone(), &config.policy),
             link: Link::to(config.access.clone(), Arc::default()),
             floor: KnownFloor::new(clock.clone()),
+            server_clock: ServerClock::new(clock.clone()),
             rights: check::Rights::default(),
             config,
         };
@@ -107,7 +110,7 @@ impl Store for KubernetesStore {
     }
 
     fn wall(&self) -> i64 {
-        self.config.clock.wall().unix_millis()
+        self.server_clock.unix_millis()
     }
 
     async fn watch(&self, cache: &Cache) {
@@ -140,6 +143,8 @@ impl Store for KubernetesStore {
     }
 
     async fn check(&self) -> Result<Vec<Finding>, BackendError> {
-        self.findings().await
+        let mut findings = self.findings().await?;
+        findings.extend(self.server_clock.finding());
+        Ok(findings)
     }
 }

@@ -45,6 +45,7 @@ use store::{Name, Put, Store, Stored, Written};
 pub(super) mod cache;
 pub(super) mod floor;
 mod renew;
+pub(super) mod server_clock;
 pub(super) mod store;
 mod sweep;
 pub(super) mod watches;
@@ -354,12 +355,12 @@ impl<S: Store> Recorded<S> {
         let name = Name::Fence(key.clone());
         let mut known: Option<(Fence, Version)> = None;
         for tries in 0..MAX_TRIES {
+            let floor = self.store.floor().await?;
             let fence = known.as_ref().map(|(fence, _)| fence);
             let (verdict, fence) = Fence::present(key, fence, token, self.store.wall());
             let Some(fence) = fence else {
                 return Ok(verdict);
             };
-            let floor = self.store.floor().await?;
             let put = Put::of(
                 &name,
                 fence.value(),

@@ -23,6 +23,7 @@ use super::{
     recorded::{
         Recorded,
         cache::Cache,
+        server_clock::ServerClock,
         store::{Name, Page, Put, Store, Stored, Written},
         watches::{self, Watch},
     },
@@ -88,7 +89,12 @@ impl Zookeeper {
             .replace(':', "%3A")
             .replace('@', "%40");
         let (root, clock) = (format!("{}/{scope}", config.chroot), config.clock.clone());
-        let link = Link::to(Ensemble { config, root }, Arc::default());
+        let ensemble = Ensemble {
+            config,
+            root,
+            server_clock: ServerClock::new(clock.clone()),
+        };
+        let link = Link::to(ensemble, Arc::default());
         let watched = Mutex::default();
         Self::new(ZookeeperStore { link, watched }, clock)
     }
@@ -100,7 +106,7 @@ impl ZookeeperStore {
     }
 
     fn path(&self, name: &Name) -> String {
-        let Ensemble { config, root } = self.link.dial();
+        let Ensemble { config, root, .. } = self.link.dial();
         let short = name.short(&config.scope);
         let shard = short.chars().last().filter(char::is_ascii_hexdigit);
         format!("{root}/{}/{short}", shard.unwrap_or('0'))
@@ -243,7 +249,7 @@ impl Store for ZookeeperStore {
     }
 
     fn wall(&self) -> i64 {
-        self.link.dial().config.clock.wall().unix_millis()
+        self.link.dial().server_clock.unix_millis()
     }
 
     async fn watch(&self, cache: &Cache) {

@@ -26,7 +26,7 @@ const CLOCK_ERROR: i64 = 50;
 pub struct View<'a> {
     /// The boot clock.
     pub now: Instant,
-    /// The wall clock in milliseconds since 1970.
+    /// The server's wall clock in milliseconds since 1970.
     pub wall: i64,
     /// Since when this process has seen each claim unchanged.
     pub seen: &'a Observations<HoldId, u64>,
@@ -73,12 +73,21 @@ enum Life {
     Over(Instant),
 }
 
+impl View<'_> {
+    /// The wall clock as a token. It is capped at about the year 2100, so that a wrong clock cannot
+    /// use up the tokens.
+    fn clock_token(self) -> u64 {
+        let clock = u64::try_from(self.wall).unwrap_or(0);
+        clock.min(BackendToken::MAX.get() / 2)
+    }
+}
+
 impl<'a> Draft<'a> {
     /// A draft without changes. `random` makes its revision unique.
     pub fn new(record: Record, view: View<'a>, random: u64) -> Self {
         let mut record = record;
         let before = match record.revision >> 20 {
-            0 => u64::try_from(view.wall).unwrap_or(0),
+            0 => view.clock_token().max(view.floor),
             number => number,
         };
         record.revision = (before + 1) << 20 | random & 0xf_ffff;
@@ -434,12 +443,11 @@ impl<'a> Draft<'a> {
         self.record.claims.iter().position(is_it)
     }
 
-    /// Larger than the last one, whatever the clock says. It is not below the clock, so that tokens also increase after the
-    /// server was restored from an older state. A clock that is ahead of the year 2100 is ignored.
+    /// Larger than the last one, whatever the clock says. It is not below the clock, so that
+    /// tokens also increase after the server was restored from an older state.
     fn next_token(&self) -> Result<u64, NoRoom> {
-        let clock = u64::try_from(self.view.wall).unwrap_or(0);
-        let clock = clock.min(BackendToken::MAX.get() / 2);
-        let next = (self.record.token.max(self.view.floor) + 1).max(clock);
+        let last = self.record.token.max(self.view.floor);
+        let next = (last + 1).max(self.view.clock_token());
         if next > BackendToken::MAX.get() {
             return Err(NoRoom::Tokens);
         }

@@ -1,6 +1,6 @@
 //! A guess whether the claims in the way of an attempt are dead, for callers that do not wait.
 //!
-//! It compares the wall clocks of two machines, so no grant depends on it: see [`crate::backend::Busy::is_overdue`].
+//! It compares wall times, so no grant depends on it: see [`crate::backend::Busy::is_overdue`].
 
 use std::time::Duration;
 

@@ -11,7 +11,7 @@ use pawl_kit::secrets::{Fingerprint, Secret};
 use pawl_lock::{
     backend::{Category, Renewed},
     profile::Profile,
-    record::MAX_BYTES,
+    record::{Floor, Form as _, MAX_BYTES},
 };
 use pawl_sidecar::backend::{
     Login, Scope,
@@ -229,7 +229,8 @@ async fn unused_objects_are_deleted_only_where_the_server_compares_versions() {
     let floor = seaweed
         .request("GET", "/pawl/team%2Cjobs/floor", "")
         .unwrap();
-    assert!(floor.contains(&sidecars[1].1.to_string()), "{floor}");
+    let floor = Floor::parse(floor.as_bytes()).unwrap();
+    assert!(floor.token >= sidecars[1].1.get(), "{floor:?}");
     for (a, token) in sidecars {
         assert!(a.take(&on_key("free", attempt(60))).await.token > token);
         a.refused(&attempt(60)).await;

@@ -1,6 +1,6 @@
 //! Tests of the backend `kubernetes` on a real API server, in addition to the conformance suite.
 
-mod bench;
+pub(super) mod bench;
 mod faults;
 pub(crate) mod fixture;
 mod load;

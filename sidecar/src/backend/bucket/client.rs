@@ -15,19 +15,21 @@ use pawl_lock::{
 };
 
 use super::{BucketConfig, transport::Transport};
-use crate::backend::{Login, pool::causes};
+use crate::backend::{Login, pool::causes, recorded::server_clock::ServerClock};
 
 type Objects = Arc<dyn ObjectStore>;
 
 pub(super) struct Client {
     pub(super) config: BucketConfig,
+    pub(super) server_clock: Arc<ServerClock>,
     /// With the version of the files that it was made from.
     made: Mutex<Option<(Option<Fingerprint>, Objects)>>,
 }
 
 impl Client {
-    pub(super) const fn new(config: BucketConfig) -> Self {
+    pub(super) fn new(config: BucketConfig) -> Self {
         Self {
+            server_clock: Arc::new(ServerClock::new(config.clock.clone())),
             config,
             made: Mutex::new(None),
         }
@@ -83,7 +85,7 @@ impl Client {
             ..
         } = &self.config;
         let (scheme, bucket) = self.bucket();
-        let transport = Transport::new(Arc::clone(tls), bucket);
+        let transport = Transport::new(Arc::clone(tls), bucket, Arc::clone(&self.server_clock));
         let once = RetryConfig {
             max_retries: 0,
             ..RetryConfig::default()

@@ -29,6 +29,7 @@ use crate::backend::{
     Source,
     link::{Dial, Link},
     pool,
+    recorded::server_clock::ServerClock,
 };
 
 /// How long an idle connection is kept. S3 closes one after some seconds, and a write that meets this has an unknown outcome.
@@ -45,6 +46,7 @@ tokio::task_local! {
 pub(super) struct Transport {
     link: Link<Clients>,
     bucket: String,
+    server_clock: Arc<ServerClock>,
 }
 
 struct Clients(Source<Arc<rustls::ClientConfig>>);
@@ -58,10 +60,15 @@ impl Dial for Clients {
 }
 
 impl Transport {
-    pub(super) fn new(tls: Source<Arc<rustls::ClientConfig>>, bucket: &str) -> Self {
+    pub(super) fn new(
+        tls: Source<Arc<rustls::ClientConfig>>,
+        bucket: &str,
+        server_clock: Arc<ServerClock>,
+    ) -> Self {
         Self {
             link: Link::to(Clients(tls), Arc::default()),
             bucket: bucket.to_owned(),
+            server_clock,
         }
     }
 
@@ -84,8 +91,12 @@ impl Transport {
             format!("{host}, which is asked for the pod's identity (or set credentialsSecretRef),")
         };
         let client = self.link.connection().await?;
+        let sent = self.server_clock.start_request();
         let answer = pool::exchange(&client, request_on(&client, request)).await;
         let answer = answer.map_err(|error| pool::unanswered(&server, &*error, tls_explanation))?;
+        if is_bucket {
+            self.server_clock.observe_date(sent, answer.headers());
+        }
         refusal(&server, is_bucket, &answer).map_or(Ok(answer), Err)
     }
 }

@@ -5,11 +5,7 @@ use pawl_lock::{BackendError, backend::Finding};
 use super::{
     EtcdStore,
     proto::{MemberListRequest, MemberListResponse, StatusRequest, StatusResponse},
-    trust,
 };
-
-/// How far the clocks of server and sidecar may differ. Tokens and the order of waiters use them within this bound.
-const SKEW: u64 = trust::SKEW.unsigned_abs();
 
 impl EtcdStore {
     /// Checks the cluster.
@@ -50,15 +46,12 @@ impl EtcdStore {
                  members or more",
             ));
         }
-        let now = self.config.clock.now();
-        let own = self.config.clock.wall().unix_millis();
-        if self.trust.skew(now, own) > SKEW {
-            findings.push(finding(
-                "ClockImplausible",
-                "the clocks of the sidecar and of etcd differ by more than a minute, so waiters are served out of order: \
-                 synchronize both",
-            ));
+
+        if self.connections.dial().server_clock.is_correcting() {
+            // The estimate may be what is wrong. If this fails, the next check tries again.
+            drop(self.connections.measure_clock(&link).await);
         }
+        findings.extend(self.connections.dial().server_clock.finding());
         Ok(findings)
     }
 }

@@ -10,7 +10,7 @@ use http::uri::PathAndQuery;
 use hyper::{body::Incoming, client::conn::http2::SendRequest};
 use parking_lot::Mutex;
 use pawl_kit::secrets::Fingerprint;
-use pawl_lock::{BackendError, Instant, backend::Category};
+use pawl_lock::{BackendError, backend::Category};
 use prost::Message;
 use tokio::{task::JoinSet, time::timeout};
 use tokio_util::sync::CancellationToken;
@@ -19,13 +19,14 @@ use tonic_prost::ProstCodec;
 
 use super::{
     config::EtcdConfig,
-    dial::{About, Dialled, Endpoint},
+    dial::{Dialled, Endpoint},
     errors,
     proto::{AuthenticateRequest, AuthenticateResponse},
 };
 use crate::backend::{
     backoff,
     link::{self, Dial, Open},
+    recorded::server_clock::ServerClock,
 };
 
 pub(super) type Connections = link::Link<Cluster>;
@@ -35,15 +36,13 @@ pub(super) type Link = Open<Connection>;
 pub(super) struct Cluster {
     pub(super) config: EtcdConfig,
     pub(super) endpoints: Vec<Endpoint>,
+    pub(super) server_clock: ServerClock,
 }
 
 /// A connection to one member.
 pub(super) struct Connection {
     channel: Channel,
     endpoint: Endpoint,
-    /// The member's version and clock when the connection was made, and when that was.
-    pub(super) about: About,
-    pub(super) made: Instant,
     token: Mutex<Option<AsciiMetadataValue>>,
     /// Held while a token is requested.
     logging_in: tokio::sync::Mutex<()>,
@@ -87,16 +86,12 @@ impl Dial for Cluster {
         let limit = link::step(self.members());
         let endpoint = self.endpoints[member].clone();
         let tls = self.config.tls.as_ref().map(|tls| tls()).transpose()?;
-        let Dialled {
-            sender,
-            about,
-            driver,
-        } = endpoint.dial(tls.as_ref(), limit, left).await?;
+        let Dialled { sender, driver } = endpoint
+            .dial(tls.as_ref(), &self.server_clock, limit, left)
+            .await?;
         let connection = Connection {
             channel: Channel(sender),
             endpoint,
-            about,
-            made: self.config.clock.now(),
             token: Mutex::default(),
             logging_in: tokio::sync::Mutex::default(),
             _driver: driver,
@@ -110,6 +105,15 @@ impl Connections {
     /// The limit for each step of making a connection.
     pub(super) fn step(&self) -> Duration {
         link::step(self.dial().members())
+    }
+
+    /// Reads the clock of the connected member again. gRPC responses do not show it.
+    pub(super) async fn measure_clock(&self, link: &Link) -> Result<(), BackendError> {
+        let cluster = self.dial();
+        let tls = cluster.config.tls.as_ref().map(|tls| tls()).transpose()?;
+        link.endpoint
+            .check_version(tls.as_ref(), &cluster.server_clock)
+            .await
     }
 
     /// Calls a method once. It is repeated only after the server refused an old login.

@@ -4,7 +4,6 @@ use std::{sync::Arc, time::Duration};
 
 use hyper::client::conn::http2::{self, SendRequest};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
-use k8s_openapi::jiff::fmt::rfc2822;
 use pawl_kit::tls::{tls_explanation, tls_reason_in};
 use pawl_lock::{BackendError, backend::Category};
 use rustls::pki_types::ServerName;
@@ -18,6 +17,7 @@ use tokio_rustls::TlsConnector;
 use tokio_util::sync::CancellationToken;
 
 use super::errors::{self, connecting};
+use crate::backend::recorded::server_clock::{ServerClock, ServerTime};
 
 /// The port of an endpoint that names none.
 const PORT: u16 = 2379;
@@ -43,16 +43,8 @@ impl<T: AsyncRead + AsyncWrite + Send + Unpin> Stream for T {}
 /// A connection that was just made.
 pub(super) struct Dialled {
     pub(super) sender: SendRequest<tonic::body::Body>,
-    pub(super) about: About,
     /// Runs the connection.
     pub(super) driver: JoinSet<()>,
-}
-
-/// The clock of a member.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) struct About {
-    /// Its wall clock in milliseconds since 1970, exact to the second.
-    pub(super) wall: i64,
 }
 
 impl Endpoint {
@@ -92,11 +84,12 @@ impl Endpoint {
     pub(super) async fn dial(
         &self,
         tls: Option<&Arc<rustls::ClientConfig>>,
+        server_clock: &ServerClock,
         limit: Duration,
         left: &CancellationToken,
     ) -> Result<Dialled, BackendError> {
         let dialled = timeout(limit, async {
-            let about = self.ask(tls).await?;
+            self.check_version(tls, server_clock).await?;
             let stream = self.open(tls, b"h2").await?;
             let (sender, connection) = http2::Builder::new(TokioExecutor::new())
                 .timer(TokioTimer::new())
@@ -113,11 +106,7 @@ impl Endpoint {
                     tracing::debug!(%error, "a connection to etcd ended");
                 }
             });
-            Ok(Dialled {
-                sender,
-                about,
-                driver,
-            })
+            Ok(Dialled { sender, driver })
         });
         dialled
             .await
@@ -125,15 +114,17 @@ impl Endpoint {
     }
 
     /// Reads `GET /version`, whose `Date` is the only clock that etcd shows.
-    pub(super) async fn ask(
+    pub(super) async fn check_version(
         &self,
         tls: Option<&Arc<rustls::ClientConfig>>,
-    ) -> Result<About, BackendError> {
+        server_clock: &ServerClock,
+    ) -> Result<(), BackendError> {
         let mut stream = self.open(tls, b"http/1.1").await?;
         let request = format!(
             "GET /version HTTP/1.1\r\nHost: {}\r\nConnection: close\r\n\r\n",
             self.name()
         );
+        let sent_at = server_clock.start_request();
         let sent = stream.write_all(request.as_bytes()).await;
         sent.map_err(|error| self.failed(&error))?;
         let mut answer = Vec::new();
@@ -152,7 +143,10 @@ impl Endpoint {
                 None => self.failed(&error),
             });
         }
-        About::parse(&answer).ok_or_else(|| self.foreign(&answer))
+
+        let time = parse_version_response(&answer).ok_or_else(|| self.foreign(&answer))?;
+        server_clock.observe(sent_at, time);
+        Ok(())
     }
 
     /// The error for an answer that is not etcd's. If its server is down, a proxy closes the connection, or answers with a
@@ -224,38 +218,32 @@ fn has_certificate(tls: Option<&Arc<rustls::ClientConfig>>) -> bool {
     tls.is_some_and(|tls| tls.client_auth_cert_resolver.has_certs())
 }
 
-impl About {
-    fn parse(answer: &[u8]) -> Option<Self> {
-        #[derive(serde::Deserialize)]
-        struct Versions {
-            etcdserver: String,
-        }
-        let mut headers = [httparse::EMPTY_HEADER; 32];
-        let mut response = httparse::Response::new(&mut headers);
-        let httparse::Status::Complete(length) = response.parse(answer).ok()? else {
-            return None;
-        };
-        let date = response
-            .headers
-            .iter()
-            .find(|header| header.name.eq_ignore_ascii_case("date"))?;
-        let date = rfc2822::DateTimeParser::new()
-            .parse_timestamp(date.value)
-            .ok()?;
-        let body = answer.get(length..)?;
-        let versions: Versions = serde_json::from_slice(body).ok()?;
-        let mut parts = versions.etcdserver.split('.').map(str::parse::<u32>);
-        let is_supported = match (parts.next(), parts.next()) {
-            (Some(Ok(major)), Some(Ok(minor))) => (major, minor) >= (3, 4),
-            _ => true,
-        };
-        if !is_supported {
-            return None;
-        }
-        Some(Self {
-            wall: date.as_millisecond(),
-        })
+/// The `Date` of a response to `GET /version`; `None` unless it comes from a supported etcd.
+fn parse_version_response(bytes: &[u8]) -> Option<ServerTime> {
+    #[derive(serde::Deserialize)]
+    struct Versions {
+        etcdserver: String,
     }
+
+    let mut headers = [httparse::EMPTY_HEADER; 32];
+    let mut response = httparse::Response::new(&mut headers);
+    let httparse::Status::Complete(length) = response.parse(bytes).ok()? else {
+        return None;
+    };
+
+    let versions: Versions = serde_json::from_slice(bytes.get(length..)?).ok()?;
+    let mut parts = versions.etcdserver.split('.').map(str::parse::<u32>);
+    if let (Some(Ok(major)), Some(Ok(minor))) = (parts.next(), parts.next())
+        && (major, minor) < (3, 4)
+    {
+        return None;
+    }
+
+    let date = response
+        .headers
+        .iter()
+        .find(|header| header.name.eq_ignore_ascii_case("date"))?;
+    ServerTime::from_http_date(date.value)
 }
 
 #[cfg(test)]
@@ -266,8 +254,8 @@ mod tests {
     fn an_answer_of_etcd_has_a_version_and_a_date() {
         let answer = b"HTTP/1.1 200 OK\r\nDate: Fri, 18 Dec 2026 12:00:01 GMT\r\n\r\n\
             {\"etcdserver\":\"3.4.23\",\"etcdcluster\":\"3.4.0\"}";
-        let about = About::parse(answer).unwrap();
-        assert_eq!(about.wall, 1_797_595_201_000);
+        let date = ServerTime::from_http_date(b"Fri, 18 Dec 2026 12:00:01 GMT").unwrap();
+        assert_eq!(parse_version_response(answer), Some(date));
         for other in [
             "HTTP/1.1 200 OK\r\nDate: Fri, 18 Dec 2026 12:00:01 GMT\r\n\r\nhello",
             "HTTP/1.1 200 OK\r\n\r\n{\"etcdserver\":\"3.4.23\"}",
@@ -276,7 +264,7 @@ mod tests {
             "+PONG\r\n",
             "",
         ] {
-            assert_eq!(About::parse(other.as_bytes()), None, "{other}");
+            assert_eq!(parse_version_response(other.as_bytes()), None, "{other}");
         }
     }
 
@@ -311,7 +299,9 @@ mod tests {
             ("http", Category::Config),
         ] {
             let endpoint = Endpoint::parse(&format!("{scheme}://{address}")).unwrap();
-            let error = endpoint.ask(Some(&tls)).await.unwrap_err();
+            let server_clock = ServerClock::new(pawl_kit::clock::Clock::system());
+            let checked = endpoint.check_version(Some(&tls), &server_clock).await;
+            let error = checked.unwrap_err();
             assert_eq!(error.category(), expected, "{error}");
         }
     }

@@ -1,4 +1,4 @@
-//! Whether the cluster is still the one that granted the holds, and what its clock says.
+//! Whether the cluster is still the one that granted the holds.
 
 use std::time::Duration;
 
@@ -9,9 +9,6 @@ use pawl_lock::{
 };
 
 use super::proto::Header;
-
-/// How far the sidecar's wall clock may be from the server's. Beyond it the server's counts.
-pub(super) const SKEW: i64 = 60_000;
 
 /// The state of the cluster, by its answers.
 #[derive(Default)]
@@ -25,8 +22,6 @@ struct Observed {
     closed_until: Instant,
     /// Whether other sidecars do not know of that yet.
     is_news: bool,
-    /// The server's clock, in milliseconds since 1970, and when.
-    clock: Option<(Instant, i64)>,
 }
 
 impl Trust {
@@ -53,7 +48,6 @@ impl Trust {
                 revision: header.revision,
                 closed_until: now.saturating_add(longest),
                 is_news: true,
-                clock: state.clock,
             };
             return Err(restored(longest).with_outcome(Outcome::Unknown));
         }
@@ -87,32 +81,6 @@ impl Trust {
         } else {
             Err(restored(left))
         }
-    }
-
-    /// Notes the server's clock.
-    pub(super) fn note_clock(&self, at: Instant, wall: i64) {
-        self.state().clock = Some((at, wall));
-    }
-
-    /// The sidecar's wall clock, at most a minute from the server's: one wrong clock must neither make tokens jump ahead
-    /// nor let them fall.
-    pub(super) fn wall(&self, now: Instant, own: i64) -> i64 {
-        match self.server_wall(now) {
-            Some(server) => own.clamp(server.saturating_sub(SKEW), server.saturating_add(SKEW)),
-            None => own,
-        }
-    }
-
-    /// How many milliseconds the sidecar's wall clock is from the server's; 0 if that is not known.
-    pub(super) fn skew(&self, now: Instant, own: i64) -> u64 {
-        self.server_wall(now)
-            .map_or(0, |server| server.abs_diff(own))
-    }
-
-    fn server_wall(&self, now: Instant) -> Option<i64> {
-        let (at, wall) = self.state().clock?;
-        let passed = i64::try_from(now.saturating_since(at).as_millis()).unwrap_or(i64::MAX);
-        Some(wall.saturating_add(passed))
     }
 
     fn state(&self) -> MutexGuard<'_, Observed> {
@@ -164,15 +132,5 @@ mod tests {
             assert!(trust.may_grant(at(3_602)).is_ok());
             assert!(trust.check(restored, trust.revision(), at(3), HOUR).is_ok());
         }
-    }
-
-    #[test]
-    fn a_wrong_clock_is_bounded_by_the_servers() {
-        let trust = Trust::default();
-        assert_eq!(trust.wall(at(5), 7), 7);
-        trust.note_clock(at(0), 1_000_000);
-        assert_eq!(trust.wall(at(5), 1_004_000), 1_004_000);
-        assert_eq!(trust.wall(at(5), 9_000_000), 1_005_000 + SKEW);
-        assert_eq!(trust.wall(at(5), 0), 1_005_000 - SKEW);
     }
 }

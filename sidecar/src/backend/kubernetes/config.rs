@@ -23,7 +23,7 @@ pub struct KubernetesConfig {
     pub budget: Budget,
     /// How long the Leases of unused keys stay at least.
     pub unused_after: Duration,
-    /// The wall time is used for the lower bound of tokens, the order of the queue, and displayed times.
+    /// The local clock. Its wall time is corrected by the API server's.
     pub clock: Clock,
 }
 

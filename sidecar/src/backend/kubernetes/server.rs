@@ -73,8 +73,11 @@ impl KubernetesStore {
             .body(body)
             .map_err(errors::not_a_request)?;
         let client = self.link.connection().await?;
+        let sent = self.server_clock.start_request();
         let answer = pool::exchange(&client, client.send(request)).await;
         let answer = answer.map_err(|error| errors::unanswered(&*error))?;
+        self.server_clock.observe_date(sent, answer.headers());
+
         let pause = answer.headers().get(header::RETRY_AFTER);
         if let Some(seconds) = pause.and_then(|pause| pause.to_str().ok()?.parse().ok()) {
             budget.pause(clock.now(), Duration::from_secs(seconds));

@@ -11,13 +11,16 @@ use std::time::Duration;
 
 use k8s_openapi::jiff::fmt::rfc2822;
 use parking_lot::Mutex;
+use pawl_crds::conditions::reasons;
 use pawl_kit::clock::Clock;
-use pawl_lock::Instant;
+use pawl_lock::{Instant, backend::Finding};
 
 /// How far outside the measured bounds the local clock may be, in milliseconds. A synchronized
 /// clock is more precise than a `Date` header, which web servers cache for up to a second, and the
 /// order of waiters needs that precision.
 const TOLERANCE_MS: i64 = 1_000;
+/// A larger difference between the clocks is reported.
+const MAX_PLAUSIBLE_SKEW: Duration = Duration::from_mins(1);
 
 /// An estimate of the server's wall clock.
 pub(crate) struct ServerClock {
@@ -68,11 +71,18 @@ impl ServerClock {
         }
     }
 
+    /// The instant to pass to [`Self::observe`] for a request that is about to be sent.
+    pub(crate) fn start_request(&self) -> Instant {
+        self.clock.now()
+    }
+
     /// Records the time in a response that has just arrived, whose request left at `sent`.
     pub(crate) fn observe(&self, sent: Instant, time: ServerTime) {
         let measured = OffsetBounds {
             min: time.unix_ms.saturating_sub(millis(self.clock.now())),
-            max: time.unix_ms.saturating_sub(millis(sent) - time.resolution_ms),
+            max: time
+                .unix_ms
+                .saturating_sub(millis(sent) - time.resolution_ms),
         };
 
         // Readings that agree narrow the bounds, so one slow response costs no precision. One that
@@ -98,8 +108,24 @@ impl ServerClock {
         self.correct(self.clock.wall().unix_millis())
     }
 
-    /// By how much the local wall clock is being corrected. Zero if it agrees with the server's.
-    pub(crate) fn correction(&self) -> Duration {
+    /// Whether the local wall clock disagrees with the server's. A store whose responses do not
+    /// show the time then measures it again, because the estimate may have drifted.
+    pub(crate) fn is_correcting(&self) -> bool {
+        !self.correction().is_zero()
+    }
+
+    /// A warning if the clocks differ by much. One of them is wrong, and it may be the server's.
+    pub(crate) fn finding(&self) -> Option<Finding> {
+        (self.correction() > MAX_PLAUSIBLE_SKEW).then(|| Finding {
+            reason: reasons::CLOCK_IMPLAUSIBLE,
+            is_fatal: false,
+            message: "the clocks of the sidecar and the server differ by more than a minute; \
+                      tokens, marks and minHold follow the server's: synchronize both"
+                .to_owned(),
+        })
+    }
+
+    fn correction(&self) -> Duration {
         let local = self.clock.wall().unix_millis();
         Duration::from_millis(self.correct(local).abs_diff(local))
     }
@@ -155,7 +181,7 @@ mod tests {
         estimate.observe(clock.now(), cached);
 
         assert_eq!(error_ms(&estimate, 0), 0);
-        assert_eq!(estimate.correction(), Duration::ZERO);
+        assert!(!estimate.is_correcting());
     }
 
     #[test]

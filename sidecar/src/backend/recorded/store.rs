@@ -204,7 +204,8 @@ pub trait Store: Send + Sync + 'static {
     /// deletes only what every process knows of ([`super::floor`]).
     fn floor(&self) -> impl Future<Output = Result<u64, BackendError>> + Send;
 
-    /// The wall clock in milliseconds since 1970, corrected by the server's where that is known.
+    /// The [server's wall clock](super::server_clock) in milliseconds since 1970. It is known once
+    /// [`Store::floor`] or any request has succeeded.
     fn wall(&self) -> i64;
 
     /// Reports the changes of the records that [`Cache::next_watch`] names to [`Cache::changed`]. Ends only when it is dropped.

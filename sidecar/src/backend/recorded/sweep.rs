@@ -1,4 +1,7 @@
 //! Deletes the records that nobody uses: of free keys without a mark, of processes that ended, and old fences.
+//!
+//! Ages are measured on the [server's clock](super::server_clock). If that is set, records are
+//! deleted early or late. Leases and tokens survive that; fences and marks may not.
 
 use std::time::Duration;
 
@@ -18,6 +21,8 @@ use super::{
 const SILENT: Duration = Duration::from_hours(3);
 /// How long a fence stays after its last use.
 const FENCED: Duration = Duration::from_hours(31 * 24);
+/// How long an expired mark stays, in milliseconds. It covers the error of the estimated clocks.
+const MARK_GRACE_MS: i64 = 60_000;
 /// How many records are collected before they are deleted.
 const BATCH: usize = 10_000;
 
@@ -43,8 +48,11 @@ impl<S: Store> Recorded<S> {
         let last = self.store.read(&Name::Sweep).await?;
         // A record that cannot be read is left alone.
         let is_due = |last: &Stored| {
-            Sweep::parse(&last.value)
-                .is_ok_and(|last| self.is_older(last.written_ms, self.store.unused_after() / 2))
+            Sweep::parse(&last.value).is_ok_and(|last| {
+                // A time in the future counts too, or one wrong clock would stop all sweeps.
+                let distance = Duration::from_millis(self.store.wall().abs_diff(last.written_ms));
+                distance > self.store.unused_after() / 2
+            })
         };
         if !last.as_ref().is_none_or(is_due) {
             return Ok(());
@@ -72,9 +80,9 @@ impl<S: Store> Recorded<S> {
         loop {
             let page = self.store.list(from).await?;
             for (name, stored) in page.records {
-                if let Some((version, token)) = self.unused(&name, stored).await {
+                if let Some((version, needed_floor)) = self.unused(&name, stored).await {
                     unused.push((name, version));
-                    floor = floor.max(token);
+                    floor = floor.max(needed_floor);
                 }
             }
             from = page.next;
@@ -89,7 +97,7 @@ impl<S: Store> Recorded<S> {
         }
     }
 
-    /// The version of a record that nobody uses, and its last token.
+    /// The version of a record that nobody uses, and the floor that its deletion needs.
     async fn unused(&self, name: &Name, stored: Stored) -> Option<(Version, u64)> {
         // A record that cannot be read is left alone.
         match name {
@@ -99,8 +107,8 @@ impl<S: Store> Recorded<S> {
                     return None;
                 }
                 if known.record.claims.is_empty() {
-                    let is_marked = known.record.is_marked(self.store.wall());
-                    return (!is_marked).then_some((known.version, known.record.token));
+                    let is_marked = known.record.is_marked(self.store.wall() - MARK_GRACE_MS);
+                    return (!is_marked).then_some((known.version, known.record.floor()));
                 }
                 // Claims may be left of sidecars that ended. They end when they were seen unchanged for their time.
                 let tidied = self.change(key, |draft| {

@@ -34,6 +34,12 @@ pub(super) async fn findings(store: &ZookeeperStore) -> Result<Vec<Finding>, Bac
             ),
         });
     }
+
+    let ensemble = store.link.dial();
+    if ensemble.server_clock.is_correcting() {
+        ensemble.measure_clock(&link).await?;
+    }
+    findings.extend(ensemble.server_clock.finding());
     Ok(findings)
 }
 

@@ -24,7 +24,10 @@ use super::{
 };
 use crate::backend::{
     link::{self, Dial},
-    recorded::store::Stored,
+    recorded::{
+        server_clock::{ServerClock, ServerTime},
+        store::Stored,
+    },
 };
 
 /// How many nodes the records of a scope are spread over, because the list of a node's children must fit into one packet.
@@ -35,6 +38,7 @@ pub(super) struct Ensemble {
     pub(super) config: ZookeeperConfig,
     /// The path of the scope's node.
     pub(super) root: String,
+    pub(super) server_clock: ServerClock,
 }
 
 /// A connection on which the scope's node was read.
@@ -73,13 +77,36 @@ impl Dial for Ensemble {
             id: rand::random(),
             root: Mutex::default(),
         };
-        let greeted = timeout(limit, self.greet(&session)).await.map_err(silent)?;
+        let greeting = async {
+            self.greet(&session).await?;
+            self.measure_clock(&session).await
+        };
+        let greeted = timeout(limit, greeting).await.map_err(silent)?;
         greeted.map_err(|error| error.with_outcome(Outcome::NotApplied))?;
         Ok(session)
     }
 }
 
 impl Ensemble {
+    /// Reads the leader's clock. ZooKeeper shows it only as the time of a write, so this writes a
+    /// shard's node, whose data and version nothing else uses.
+    pub(super) async fn measure_clock(&self, session: &Session) -> Result<(), BackendError> {
+        let touch = Op::SetData {
+            path: format!("{}/0", self.root),
+            data: Vec::new(),
+            version: -1,
+        };
+        let sent = self.server_clock.start_request();
+        let replies = session.connection.call(vec![touch]).await?;
+
+        // If this write is refused, so is that of a record, which reports the error.
+        if let [Ok(Reply::Written(unix_ms))] = replies[..] {
+            self.server_clock
+                .observe(sent, ServerTime::from_unix_millis(unix_ms));
+        }
+        Ok(())
+    }
+
     /// Reads the scope's node. Creates it, the nodes above it and its shards if any is missing.
     async fn greet(&self, session: &Session) -> Result<(), BackendError> {
         let (root, connection) = (&self.root, &session.connection);

@@ -7,6 +7,8 @@
 //! whose callers have left, and it keeps a connection to a server that answers pings but no requests
 //! (`docs/development/decisions/11-own-zookeeper-protocol.md`).
 
+use bytes::Buf as _;
+
 use super::errors::Code;
 
 /// The most bytes of an answer. The largest one lists the records of one shard.
@@ -64,6 +66,8 @@ pub(super) enum Op {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) enum Reply {
     Done,
+    /// When the leader wrote the node, in milliseconds since 1970.
+    Written(i64),
     /// The data of a node, and its version.
     Data(Vec<u8>, i32),
     Children(Vec<String>),
@@ -138,8 +142,10 @@ impl Op {
                 take_text(input)?;
                 Reply::Done
             }
-            Self::SetData { .. } => take_stat(input).map(|_| Reply::Done)?,
-            Self::GetData { .. } => Reply::Data(take_buffer(input)?.to_vec(), take_stat(input)?),
+            Self::SetData { .. } => Reply::Written(take_stat(input)?.mtime_ms),
+            Self::GetData { .. } => {
+                Reply::Data(take_buffer(input)?.to_vec(), take_stat(input)?.version)
+            }
             Self::Children { .. } => {
                 let count = take_int(input)?;
                 let names = (0..count).map(|_| take_text(input));
@@ -309,9 +315,20 @@ fn take_text(input: &mut &[u8]) -> Result<String, Garbled> {
     String::from_utf8(bytes).map_err(|_| Garbled)
 }
 
-/// Takes the properties of a node, and returns the version of its data.
-fn take_stat(input: &mut &[u8]) -> Result<i32, Garbled> {
-    take_int(&mut &take(input, 68)?[32..])
+/// The fields of `Stat` in `zookeeper.jute` that Pawl uses.
+struct Stat {
+    mtime_ms: i64,
+    version: i32,
+}
+
+fn take_stat(input: &mut &[u8]) -> Result<Stat, Garbled> {
+    let mut fields = take(input, 68)?;
+    // czxid, mzxid and ctime come first.
+    fields.advance(24);
+    Ok(Stat {
+        mtime_ms: fields.get_i64(),
+        version: fields.get_i32(),
+    })
 }
 
 #[cfg(test)]

@@ -240,6 +240,8 @@ async fn a_record_stays_for_as_long_as_its_mark_and_the_next_job_sweeps_it() {
     assert!(b.store.read(&name).await.unwrap().is_none());
 }
 
+const DAY_MS: i64 = 24 * 3_600 * 1_000;
+
 #[tokio::test(start_paused = true)]
 async fn a_confirming_renewal_attaches_no_claim_to_a_silent_heartbeat() {
     let [a] = backends();
@@ -290,4 +292,41 @@ async fn a_hold_survives_the_deletion_of_its_heartbeat() {
     assert!(!b.gets(&short()).await);
     a.hold_for_a_while(&hold).await;
     assert!(!b.gets(&short()).await);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_sweeper_whose_clock_is_ahead_does_not_stop_the_others() {
+    let [ahead, b] = backends();
+    ahead.store.process.set_wall_clock(400 * DAY_MS);
+    let sweeping = run(&ahead, Arc::default());
+    sleep(Duration::from_hours(1)).await;
+    drop(sweeping);
+
+    let hold = short();
+    assert!(b.gets(&hold).await);
+    b.let_go(&hold).await;
+    let _sweeping = run(&b, Arc::default());
+    sleep(Duration::from_hours(3)).await;
+
+    assert_eq!(b.record_of(&hold.key).await, None);
+}
+
+/// Watch events are ordered by revision. If it fell, a late event from before the deletion could
+/// pass for a new grant.
+#[tokio::test(start_paused = true)]
+async fn revisions_increase_across_a_deletion_whatever_the_clocks_say() {
+    let [a, behind] = backends();
+    behind.store.process.set_wall_clock(-DAY_MS);
+    let key = short().key;
+    for _ in 0..100 {
+        a.remove(&key, short().hold).await.unwrap();
+    }
+    let deleted = a.record_of(&key).await.unwrap();
+    let _sweeping = run(&a, Arc::default());
+    sleep(Duration::from_hours(3)).await;
+    assert_eq!(a.record_of(&key).await, None);
+
+    assert!(behind.gets(&short()).await);
+
+    assert!(a.record_of(&key).await.unwrap().revision > deleted.revision);
 }
