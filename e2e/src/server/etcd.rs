@@ -3,6 +3,7 @@
 use std::{
     net::{Ipv4Addr, SocketAddr, TcpStream},
     path::PathBuf,
+    process::Command,
     sync::{Mutex, MutexGuard, PoisonError},
     thread,
     time::Duration,
@@ -172,6 +173,35 @@ impl EtcdServer {
         self.kill();
         std::fs::remove_dir_all(self.data()).expect("the data can be removed");
         assert!(self.launch(), "it ended: {}", self.log());
+    }
+
+    /// Kills it, copies its data directory, and starts it again.
+    ///
+    /// # Panics
+    /// If it does not start.
+    pub fn back_up(&self) {
+        self.kill();
+        let copied = Command::new("cp")
+            .arg("-a")
+            .args([self.data(), self.backup()])
+            .status();
+        assert!(copied.is_ok_and(|status| status.success()));
+        assert!(self.launch(), "it ended: {}", self.log());
+    }
+
+    /// Kills it and starts it on the data of [`Self::back_up`]. The cluster id stays the same.
+    ///
+    /// # Panics
+    /// If there is no backup, or if it does not start.
+    pub fn restore(&self) {
+        self.kill();
+        std::fs::remove_dir_all(self.data()).expect("the data can be removed");
+        std::fs::rename(self.backup(), self.data()).expect("there is a backup");
+        assert!(self.launch(), "it ended: {}", self.log());
+    }
+
+    fn backup(&self) -> PathBuf {
+        self.folder.path().join("backup")
     }
 
     /// Calls a method of the JSON gateway, such as `lease/leases`.

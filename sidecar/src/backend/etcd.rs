@@ -1,6 +1,7 @@
 //! The backend `etcd`: records in etcd 3.4 or newer.
 //!
-//! * **One key a record** ([`name`]). Its version is the revision that last wrote it, which never returns.
+//! * **One key a record** ([`name`]). Its version is the revision that last wrote it, and the
+//!   [`Session`] that read it: a restored cluster uses revisions again.
 //! * **One transaction a write.** It also compares the scope's own key ([`base`]), which changes before unused records are deleted.
 //! * **A restored cluster** grants nothing for the longest ttl ([`trust`], [`base`]).
 //! * **Tokens** are not below the server's wall clock.
@@ -42,6 +43,7 @@ use proto::{
     PutRequest, RangeRequest, RangeResponse, Relation, RequestOp, Target, TxnRequest, TxnResponse,
 };
 use reads::Reads;
+use session::Session;
 use trust::Trust;
 
 mod base;
@@ -53,6 +55,7 @@ mod errors;
 mod name;
 mod proto;
 mod reads;
+mod session;
 mod trust;
 mod watch;
 
@@ -79,8 +82,8 @@ pub struct EtcdStore {
     max_ttl: AtomicU32,
     /// The scope's own keys, as they were last seen.
     base: Mutex<Base>,
-    /// The connection that they were read on.
-    link: tokio::sync::Mutex<Weak<Link>>,
+    /// The connection that they were read on, and the number of its session.
+    greeted: tokio::sync::Mutex<(Weak<Link>, u64)>,
 }
 
 impl Etcd {
@@ -104,7 +107,7 @@ impl Etcd {
             trust: Trust::default(),
             max_ttl: AtomicU32::new(config.max_ttl.as_millis()),
             base: Mutex::new(Base::new(&config.scope)),
-            link: tokio::sync::Mutex::default(),
+            greeted: tokio::sync::Mutex::default(),
             config,
         };
         Ok(Self::new(store, clock))
@@ -112,15 +115,15 @@ impl Etcd {
 }
 
 impl EtcdStore {
-    /// The connection. A new one is used after the scope's own keys were read on it, because the server may have been
+    /// The current session. A new connection is used after the scope's own keys were read on it, because the server may have been
     /// restored meanwhile. A member that does not answer that is left for the next one.
-    async fn link(&self) -> Result<Arc<Link>, BackendError> {
+    async fn session(&self) -> Result<Session, BackendError> {
         let mut last = None;
         for _ in 0..=self.config.endpoints.len() {
             let link = self.connections.connection().await?;
-            let mut greeted = self.link.lock().await;
+            let (greeted, number) = &mut *self.greeted.lock().await;
             if std::ptr::eq(greeted.as_ptr(), Arc::as_ptr(&link)) && !self.trust.has_news() {
-                return Ok(link);
+                return Ok(Session::new(link, *number));
             }
             if !link.is_in_use() {
                 continue;
@@ -129,7 +132,8 @@ impl EtcdStore {
             let error = match answer.unwrap_or_else(|_| Err(errors::silent(&link.name()))) {
                 Ok(()) => {
                     *greeted = Arc::downgrade(&link);
-                    return Ok(link);
+                    *number += 1;
+                    return Ok(Session::new(link, *number));
                 }
                 Err(error) => error,
             };
@@ -287,31 +291,37 @@ impl Store for EtcdStore {
     }
 
     async fn read(&self, name: &Name) -> Result<Option<Stored>, BackendError> {
-        let link = self.link().await?;
+        let session = self.session().await?;
         let key = name::stored(&self.config.scope, name);
-        let answer = self.range(&link, RangeRequest::of((key, Vec::new()))).await;
+        let answer = self
+            .range(&session.link, RangeRequest::of((key, Vec::new())))
+            .await;
         let answer = answer.map_err(|error| error.with_outcome(Outcome::NotApplied))?;
-        Ok(answer.kvs.into_iter().next().map(stored))
+        Ok(answer.kvs.into_iter().next().map(|kv| session.stored(kv)))
     }
 
     async fn write(&self, put: Put<'_>) -> Result<Written, BackendError> {
-        let link = self.link().await?;
+        let session = self.session().await?;
         let mut base = self.base.lock().clone();
         if put.is_grant {
             if base.is_quiet() {
                 // It may be over.
-                (_, base) = self.read_base(&link).await?;
+                (_, base) = self.read_base(&session.link).await?;
             }
             self.may_grant(&base)?;
         }
         if base.floor() != put.floor {
             return Ok(Written::Changed);
         }
+        let expected = put
+            .version
+            .map_or(Some(0), |version| session.revision(version));
+        let Some(expected) = expected else {
+            return Ok(Written::Changed);
+        };
+
         let key = name::stored(&self.config.scope, put.name);
-        let mut compare = vec![
-            at(key.clone(), revision(put.version)),
-            at(base.key(), base.revision),
-        ];
+        let mut compare = vec![at(key.clone(), expected), at(base.key(), base.revision)];
         if put.is_grant {
             let (key, range_end) = base.quiet_range();
             compare.push(written_at(key, range_end, 0));
@@ -324,21 +334,21 @@ impl Store for EtcdStore {
         let current = RangeRequest::of((key.clone(), Vec::new()));
         let reads = vec![Op::Range(current), Op::Range(base.read())];
         let request = transaction(compare, vec![write], reads);
-        let (revision, mut answer) = self.transact(&link, request).await?;
+        let (revision, mut answer) = self.transact(&session.link, request).await?;
         if answer.succeeded {
-            return Ok(Written::Done(version(revision)));
+            return Ok(Written::Done(session.version(revision)));
         }
         if let Some(base) = read_by(answer.responses.pop()) {
             self.note_base(base)?;
         }
         Ok(match read_by(answer.responses.pop()) {
-            Some(kvs) => Written::Found(kvs.into_iter().next().map(stored)),
+            Some(kvs) => Written::Found(kvs.into_iter().next().map(|kv| session.stored(kv))),
             None => Written::Changed,
         })
     }
 
     async fn floor(&self) -> Result<u64, BackendError> {
-        self.link().await?;
+        self.session().await?;
         Ok(self.base.lock().floor())
     }
 
@@ -352,16 +362,16 @@ impl Store for EtcdStore {
 
     async fn list(&self, from: Option<String>) -> Result<Page, BackendError> {
         let after = from.and_then(|from| name::parse(&self.config.scope, from.as_bytes()));
-        let link = self.link().await?;
+        let session = self.session().await?;
         for range in name::ranges_after(&self.config.scope, after.as_ref()) {
             let read = RangeRequest {
                 limit: PAGE,
                 ..RangeRequest::of(range)
             };
-            let answer = self.range(&link, read).await?;
+            let answer = self.range(&session.link, read).await?;
             let records = answer.kvs.into_iter().filter_map(|kv| {
                 let name = name::parse(&self.config.scope, &kv.key)?;
-                Some((name, stored(kv)))
+                Some((name, session.stored(kv)))
             });
             let records: Vec<_> = records.collect();
             if let Some((last, _)) = records.last() {
@@ -373,8 +383,8 @@ impl Store for EtcdStore {
     }
 
     async fn delete(&self, records: Vec<(Name, Version)>, floor: u64) -> Result<(), BackendError> {
-        let link = self.link().await?;
-        let (header, base) = self.read_base(&link).await?;
+        let session = self.session().await?;
+        let (header, base) = self.read_base(&session.link).await?;
         if floor > base.floor() {
             let compare = vec![at(base.key(), base.revision)];
             let raise = transaction(
@@ -382,20 +392,19 @@ impl Store for EtcdStore {
                 vec![base.put(header.cluster_id, floor)],
                 Vec::new(),
             );
-            if !self.transact(&link, raise).await?.1.succeeded {
+            if !self.transact(&session.link, raise).await?.1.succeeded {
                 return Ok(());
             }
         }
         for batch in records.chunks(BATCH) {
-            let keys = batch
-                .iter()
-                .map(|(name, version)| (name::stored(&self.config.scope, name), version));
-            let compare = keys
-                .clone()
-                .map(|(key, version)| at(key, revision(Some(version))));
+            let keys = batch.iter().filter_map(|(name, version)| {
+                let key = name::stored(&self.config.scope, name);
+                Some((key, session.revision(version)?))
+            });
+            let compare = keys.clone().map(|(key, revision)| at(key, revision));
             let deletions = keys.map(|(key, _)| deletion(key));
             let delete = transaction(compare.collect(), deletions.collect(), Vec::new());
-            self.transact(&link, delete).await?;
+            self.transact(&session.link, delete).await?;
         }
         Ok(())
     }
@@ -457,16 +466,4 @@ fn read_by(step: Option<proto::ResponseOp>) -> Option<Vec<KeyValue>> {
         Done::Range(range) => Some(range.kvs),
         Done::Put(_) | Done::Delete(_) => None,
     }
-}
-
-fn stored(kv: KeyValue) -> Stored {
-    Stored::new(kv.value, version(kv.mod_revision))
-}
-
-fn version(revision: i64) -> Version {
-    Version(revision.to_string().into())
-}
-
-fn revision(version: Option<&Version>) -> i64 {
-    version.map_or(0, |version| version.0.parse().unwrap_or(-1))
 }

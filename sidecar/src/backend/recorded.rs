@@ -440,6 +440,8 @@ impl<S: Store> Backend for Recorded<S> {
         let is_idle = !S::IS_LOCAL && !is_sweeping && !self.cache.has_work();
         if is_idle {
             self.store.disconnect();
+            // The server may be restored before the next call, and then reuses versions.
+            self.cache.invalidate_all();
         }
         is_idle
     }

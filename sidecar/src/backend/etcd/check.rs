@@ -10,7 +10,7 @@ use super::{
 impl EtcdStore {
     /// Checks the cluster.
     pub(super) async fn findings(&self) -> Result<Vec<Finding>, BackendError> {
-        let link = self.link().await?;
+        let link = self.session().await?.link;
         let (_, base) = self.read_base(&link).await?;
         let mut findings = Vec::new();
         if let Err(error) = self.may_grant(&base) {

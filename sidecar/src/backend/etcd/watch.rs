@@ -1,7 +1,7 @@
 //! Receives the changes of the records in use. Each has a watch, and all share one stream, so that the changes of a record reach only
 //! the sidecars that it concerns.
 
-use std::{collections::HashMap, sync::Arc};
+use std::collections::HashMap;
 
 use futures::{
     StreamExt as _,
@@ -16,7 +16,7 @@ use super::{
     connection::Link,
     errors, name,
     proto::{WatchCancel, WatchCreate, WatchRequest, WatchResponse},
-    revision, stored,
+    session::Session,
 };
 use crate::backend::recorded::{
     cache::Cache,
@@ -73,8 +73,8 @@ impl EtcdStore {
         let mut failures = 0_u32;
         loop {
             let watched = async {
-                let link = self.link().await?;
-                self.watch_on(&link, cache, &mut failures).await
+                let session = self.session().await?;
+                self.watch_on(&session, cache, &mut failures).await
             };
             let ended = watched.await;
             watches::pause(&mut failures, ended).await;
@@ -84,10 +84,11 @@ impl EtcdStore {
     /// Watches on a connection. Ends with it, or with an error of any watch.
     async fn watch_on(
         &self,
-        link: &Arc<Link>,
+        session: &Session,
         cache: &Cache,
         failures: &mut u32,
     ) -> Result<(), BackendError> {
+        let link = &session.link;
         let (requests, mut receiver) = mpsc::unbounded_channel();
         let mut watches = Watches {
             requests,
@@ -123,11 +124,11 @@ impl EtcdStore {
                         let message = format!("etcd ended the watch: {}", change.cancel_reason);
                         return Err(errors::not_understood(&message));
                     }
-                    self.report(cache, change);
+                    self.report(session, cache, change);
                 }
                 watch = cache.next_watch(), if reads.len() < MAX_READS => match watch {
                     Watch::Begin(name, version) => {
-                        let known = version.as_ref().map(|version| revision(Some(version)));
+                        let known = version.and_then(|version| session.revision(&version));
                         let from = known.unwrap_or_else(|| self.trust.revision());
                         let key = name::stored(&self.config.scope, &name);
                         watches.begin(Some(name.clone()), key, from + 1);
@@ -146,14 +147,14 @@ impl EtcdStore {
         }
     }
 
-    fn report(&self, cache: &Cache, change: WatchResponse) {
+    fn report(&self, session: &Session, cache: &Cache, change: WatchResponse) {
         for event in change.events {
             let is_deletion = event.kind == 1;
             let Some(kv) = event.kv else {
                 continue;
             };
             if let Some(name) = name::parse(&self.config.scope, &kv.key) {
-                let stored = (!is_deletion).then(|| stored(kv));
+                let stored = (!is_deletion).then(|| session.stored(kv));
                 cache.changed(&name, stored, self.wall());
             }
         }

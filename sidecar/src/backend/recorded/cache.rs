@@ -200,14 +200,17 @@ impl Cache {
         lock.saw(known, at, now);
     }
 
-    /// Forgets all records, because changes may have been missed. Their watches begin anew.
-    pub(crate) fn forget(&self) {
-        let mut state = self.state();
-        for lock in state.locks.values_mut() {
+    /// Drops all cached records and their versions.
+    pub(super) fn invalidate_all(&self) {
+        for lock in self.state().locks.values_mut() {
             lock.latest = None;
         }
-        state.watches.begin_anew();
-        drop(state);
+    }
+
+    /// Forgets all records, because changes may have been missed. Their watches begin anew.
+    pub(crate) fn forget(&self) {
+        self.invalidate_all();
+        self.state().watches.begin_anew();
         self.watches.notify_one();
         self.resync();
     }

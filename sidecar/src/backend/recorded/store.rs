@@ -152,7 +152,8 @@ pub enum Written {
 /// # Rules
 /// * [`Store::read`] is linearizable.
 /// * A write that was not answered may take effect later, but never on another version. A version never returns within an hour, also if
-///   the record was deleted.
+///   the record was deleted. If the server reuses versions after a restore, the store ties each
+///   version to the connection that read it, where it has one.
 /// * A write is sent once. A second copy would find the effect of the first, and take it for that of another process.
 /// * Errors say whether the call may have taken effect.
 pub trait Store: Send + Sync + 'static {

@@ -30,7 +30,7 @@ pub(crate) const PATIENCE: Duration = Duration::from_secs(20);
 pub(crate) struct Sidecar {
     pub(crate) backend: Arc<dyn Backend>,
     events: Arc<Recorder>,
-    _run: JoinSet<()>,
+    run: JoinSet<()>,
 }
 
 #[derive(Default)]
@@ -129,7 +129,7 @@ impl Sidecar {
         Self {
             backend,
             events,
-            _run: run,
+            run,
         }
     }
 
@@ -192,6 +192,11 @@ impl Sidecar {
     pub(crate) async fn let_go(&self, of: &Attempt, granted: Granted) {
         let released = Backend::release(&*self.backend, &release(of, granted)).await;
         assert!(released.unwrap().was_owner);
+    }
+
+    /// Ends the background work, as the engine does when it disconnects an idle backend.
+    pub(crate) fn stop_background_work(&mut self) {
+        self.run.abort_all();
     }
 
     /// Forgets the events so far.

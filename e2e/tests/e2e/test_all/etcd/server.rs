@@ -6,12 +6,12 @@ use base64::{Engine as _, prelude::BASE64_STANDARD};
 use pawl_e2e::server::etcd::EtcdServer;
 use pawl_lock::{
     Deadline,
-    backend::{Category, Finding, Outcome, Renewed},
+    backend::{Acquired, Category, Finding, Outcome, Renewed},
 };
 use serde_json::json;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::bench::{PATIENCE, Sidecar, attempt, server, waiting};
+use super::bench::{PATIENCE, Sidecar, abandonment, attempt, server, waiting};
 
 /// The server is stopped for longer than the ttl. The hold expires, and the next one gets the key afterwards.
 #[tokio::test]
@@ -87,6 +87,44 @@ async fn a_replaced_cluster_grants_nothing_for_the_longest_ttl() {
     let next = b.take_in_the_end(&attempt(5)).await;
     assert!(noticed.elapsed() > Duration::from_secs(4), "it was granted");
     assert!(next.token > granted.token);
+}
+
+/// After a restore, the record reaches the revision that a sidecar has cached, with other content.
+/// Neither the cluster id nor the revision shows that restore.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_revision_from_before_a_restore_is_not_written_on() {
+    for is_idle in [true, false] {
+        let server = EtcdServer::start();
+        let mut b = Sidecar::at(server.url());
+        b.backend.check().await.unwrap();
+        tokio::task::block_in_place(|| server.back_up());
+
+        // Two writes.
+        let hold = attempt(30);
+        b.let_go(&hold, b.take_in_the_end(&hold).await).await;
+        let start = Instant::now();
+        while is_idle && !b.backend.disconnect() {
+            assert!(start.elapsed() < PATIENCE, "it stays connected");
+            sleep(Duration::from_millis(100)).await;
+        }
+        b.stop_background_work();
+
+        // Two other writes.
+        tokio::task::block_in_place(|| server.restore());
+        let a = Sidecar::at(server.url());
+        a.backend.abandon(&abandonment(&hold)).await.unwrap();
+        a.take(&attempt(30)).await;
+
+        let start = Instant::now();
+        let acquired = loop {
+            match b.ask(&attempt(30)).await {
+                Ok(acquired) => break acquired,
+                Err(error) => assert!(start.elapsed() < PATIENCE, "{error}"),
+            }
+            sleep(Duration::from_millis(20)).await;
+        };
+        assert!(matches!(acquired, Acquired::Busy(_)), "{acquired:?}");
+    }
 }
 
 /// A cluster without space grants and renews nothing. A record stays, because its deletion would lose its token.

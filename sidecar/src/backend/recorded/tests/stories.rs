@@ -60,6 +60,19 @@ fn short() -> Attempt {
     waiter(millis(1_000), Duration::from_mins(4))
 }
 
+fn renewal_of(request: &Attempt) -> RenewRequest {
+    RenewRequest {
+        key: request.key.clone(),
+        hold: request.hold,
+        mode: request.mode,
+        ttl: request.ttl,
+        owner: request.owner.clone(),
+        token: BackendToken::MAX,
+        is_token_wanted: false,
+        is_confirming: false,
+    }
+}
+
 impl Recorded<Wire> {
     async fn gets(&self, request: &Attempt) -> bool {
         matches!(self.acquire(request).await.unwrap(), Acquired::Granted(_))
@@ -79,23 +92,9 @@ impl Recorded<Wire> {
 
     /// Renews a hold, and asserts that it was still held.
     async fn renew_hold(&self, request: &Attempt, is_confirming: bool) {
-        let Attempt {
-            key,
-            hold,
-            mode,
-            ttl,
-            owner,
-            ..
-        } = request.clone();
         let request = RenewRequest {
-            key,
-            hold,
-            mode,
-            ttl,
-            owner,
-            token: BackendToken::MAX,
-            is_token_wanted: false,
             is_confirming,
+            ..renewal_of(request)
         };
         let renewed = self.renew(&request).await.unwrap();
         assert_ne!(renewed, Renewed::NotOwner);
@@ -329,4 +328,20 @@ async fn revisions_increase_across_a_deletion_whatever_the_clocks_say() {
     assert!(behind.gets(&short()).await);
 
     assert!(a.record_of(&key).await.unwrap().revision > deleted.revision);
+}
+
+/// Kubernetes reuses the `resourceVersion` of a Lease after a restore.
+#[tokio::test(start_paused = true)]
+async fn no_cached_version_survives_an_idle_disconnect() {
+    let [a] = backends();
+    let hold = short();
+    assert!(a.gets(&hold).await);
+    a.let_go(&hold).await;
+    assert!(a.cache.latest(&hold.key).is_some());
+
+    while !a.disconnect() {
+        let _ = timeout(millis(1_000), a.cache.next_watch()).await;
+    }
+
+    assert!(a.cache.latest(&hold.key).is_none());
 }
