@@ -248,6 +248,14 @@ impl<'a> Draft<'a> {
         let Some(index) = self.held(request.hold) else {
             return Ok(Renewed::NotOwner);
         };
+
+        // A restored backup can bring back the queue entry of this hold, which is then handed the
+        // key a second time. Others may have held it in between, so the first grant stays lost.
+        let claim = &self.record.claims[index];
+        if claim.is_given && claim.token != request.token.get() {
+            return Ok(Renewed::NotOwner);
+        }
+
         if request.is_token_wanted {
             self.record.token = self.next_token()?;
         }

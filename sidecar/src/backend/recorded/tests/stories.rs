@@ -345,3 +345,27 @@ async fn no_cached_version_survives_an_idle_disconnect() {
 
     assert!(a.cache.latest(&hold.key).is_none());
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_second_handover_after_a_restore_does_not_revive_the_first_grant() {
+    let [a, b] = backends();
+    let first = short();
+    let waiting = short();
+    assert!(a.gets(&first).await && !b.gets(&waiting).await);
+    let handover = async {
+        a.let_go(&first).await;
+        b.acquire(&waiting).await.unwrap()
+    };
+    let ((), granted) = tokio::join!(a.store.world.restore(millis(200)), handover);
+    let Acquired::Granted(granted) = granted else {
+        panic!("{granted:?}");
+    };
+
+    a.let_go(&first).await;
+
+    let renewal = RenewRequest {
+        token: granted.token,
+        ..renewal_of(&waiting)
+    };
+    assert_eq!(b.renew(&renewal).await.unwrap(), Renewed::NotOwner);
+}
