@@ -7,7 +7,8 @@ use std::time::Duration;
 
 use tempfile::TempDir;
 
-const PREFIX: &str = "pawl-demo-";
+/// Old folders with this prefix are deleted, so it must not match a name that a user would choose.
+const PREFIX: &str = "pawl-demo-sidecar-input-";
 /// A newer folder may not be locked yet.
 const YOUNG: Duration = Duration::from_mins(1);
 
@@ -61,5 +62,16 @@ mod tests {
         }
         assert!(!is_abandoned(used.path()));
         assert!(is_abandoned(left.path()));
+    }
+
+    #[test]
+    fn an_unpacked_chart_is_not_removed() {
+        let chart = TempDir::with_prefix("pawl-demo-0.1.0").unwrap();
+        let old = std::fs::FileTimes::new().set_modified(std::time::UNIX_EPOCH);
+        File::open(chart.path()).unwrap().set_times(old).unwrap();
+
+        let _folder = Folder::new().unwrap();
+
+        assert!(chart.path().exists());
     }
 }
