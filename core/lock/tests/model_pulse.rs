@@ -391,7 +391,7 @@ impl Pulses {
             // After a conflict the current version is known.
             Message::Renew { .. } if !key.is_taken => holder.key = key.version,
             Message::Beat { .. } if !pulse.is_stopped && pulse.beats > 0 => {
-                holder.pulse = pulse.version
+                holder.pulse = pulse.version;
             }
             // A lost hold stays lost.
             Message::Renewed {
