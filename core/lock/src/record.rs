@@ -51,7 +51,7 @@ pub struct Record {
     /// A number that grows with each write, times 2^20, plus a random number. So no two writes are alike, and the larger one is
     /// newer. It begins above the floor, so that it is larger than that of a deleted record.
     pub revision: u64,
-    /// When it was written, in milliseconds since 1970. Only the deletion of unused records reads it.
+    /// When it was written, in milliseconds since 1970. Only the sweep reads it.
     pub written_ms: i64,
     /// The last token that was granted.
     pub token: u64,

@@ -115,8 +115,9 @@ impl Etcd {
 }
 
 impl EtcdStore {
-    /// The current session. A new connection is used after the scope's own keys were read on it, because the server may have been
-    /// restored meanwhile. A member that does not answer that is left for the next one.
+    /// The current session. A new connection is used after the scope's own keys were read on it,
+    /// because the server may have been restored meanwhile. A member that does not answer that is
+    /// left for the next one.
     async fn session(&self) -> Result<Session, BackendError> {
         let mut last = None;
         for _ in 0..=self.config.endpoints.len() {

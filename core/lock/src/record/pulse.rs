@@ -287,8 +287,9 @@ impl Pulses {
         }
     }
 
-    /// Notes that the server had another record. Answers whether the pulse goes on: an earlier beat arrived whose answer was
-    /// lost. Otherwise it was stopped or deleted, or the server has lost a beat that it had answered.
+    /// Notes that the server had another record. Answers whether the pulse goes on: an earlier beat
+    /// arrived whose answer was lost. Otherwise it was stopped or deleted, or the server has lost a
+    /// beat that it had answered.
     pub fn was_refused(
         &mut self,
         write: &Write,

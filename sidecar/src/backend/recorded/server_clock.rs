@@ -171,6 +171,13 @@ mod tests {
     }
 
     #[test]
+    fn a_date_header_is_exact_to_the_second() {
+        let time = ServerTime::from_http_date(b"Fri, 18 Dec 2026 12:00:01 GMT").unwrap();
+        assert_eq!(time.unix_ms, 1_797_595_201_000);
+        assert_eq!(time.resolution_ms, 1_000);
+    }
+
+    #[test]
     fn a_local_clock_that_agrees_keeps_its_precision() {
         let (clock, hand) = Clock::manual();
         let estimate = ServerClock::new(clock.clone());
