@@ -129,12 +129,13 @@ fn a_try_beside_a_new_sidecar_is_refused_by_a_live_holder_and_takes_over_from_a_
 }
 
 #[test]
-fn a_live_holder_that_seems_dead_by_a_wrong_clock_keeps_its_key() {
+fn a_wrong_clock_does_not_make_a_live_holder_seem_dead() {
     let (_etcd, backend) = etcd();
     let (site, ahead) = (Site::new(&backend), Replica::new(&backend, 2));
     let _sidecar = site.sidecar(&[]);
     let (mut holder, _) = site.hold("--ttl 2s k", "");
-    ahead.site.run("-n k", "true").fails(75, "seems dead");
+    let output = ahead.site.run("-n k", "true").exits(75);
+    assert!(!output.contains("seems dead"), "{output}");
     site.touch("go");
     holder.exits(0);
 }
