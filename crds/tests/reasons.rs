@@ -11,7 +11,7 @@ use regex_lite::Regex;
 
 /// The source files that emit reasons.
 const SOURCES: [&str; 4] = [
-    "sidecar/src/backend",
+    "backends/src",
     "sidecar/src/engine",
     "sidecar/src/policy",
     "operator/src/policy",

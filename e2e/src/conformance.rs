@@ -30,8 +30,8 @@ use std::{
 };
 
 use futures::future::BoxFuture;
+use pawl_backends::Scope;
 use pawl_lock::Backend;
-use pawl_sidecar::backend::Scope;
 
 pub use bed::{Bed, Sidecar};
 

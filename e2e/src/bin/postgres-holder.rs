@@ -9,15 +9,15 @@
 
 use std::{io::Write as _, sync::Arc, time::Duration};
 
+use pawl_backends::{
+    Scope,
+    postgres::{Postgres, PostgresMode},
+};
 use pawl_e2e::server::postgres::{boot_clock, config};
 use pawl_lock::{
     Backend, Deadline, HoldId, Key, Owner, Ttl,
     backend::{Acquired, Attempt, BackendEvent, Events, Granted, RenewRequest, Renewed},
     lease::{Mode, Order},
-};
-use pawl_sidecar::backend::{
-    Scope,
-    postgres::{Postgres, PostgresMode},
 };
 use tokio::{
     sync::Notify,

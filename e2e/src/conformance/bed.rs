@@ -9,6 +9,7 @@ use std::{
 };
 
 use parking_lot::Mutex;
+use pawl_backends::Scope;
 use pawl_lock::{
     Backend, BackendToken, HoldId, Key, Namespace, Owner, PolicyName, Ttl,
     backend::{
@@ -19,7 +20,6 @@ use pawl_lock::{
     lease::{Mode, Order},
     name::HoldIds,
 };
-use pawl_sidecar::backend::Scope;
 use tokio::{sync::Notify, task::JoinSet};
 
 use super::{Server, Traits};

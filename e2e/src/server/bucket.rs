@@ -3,8 +3,8 @@
 use std::{ffi::OsString, process::Command, sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
+use pawl_backends::{Login, Scope, bucket::BucketConfig};
 use pawl_kit::{clock::Clock, secrets::Secret};
-use pawl_sidecar::backend::{Login, Scope, bucket::BucketConfig};
 use rustix::process::Signal;
 use tempfile::TempDir;
 

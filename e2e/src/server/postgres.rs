@@ -19,12 +19,12 @@ use std::{
 };
 
 use parking_lot::Mutex;
-use pawl_kit::clock::Clock;
-use pawl_lock::Ttl;
-use pawl_sidecar::backend::{
+use pawl_backends::{
     Scope,
     postgres::{Credentials, Endpoint, PostgresConfig, PostgresMode, SchemaName},
 };
+use pawl_kit::clock::Clock;
+use pawl_lock::Ttl;
 use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;
 use tokio::time::Instant;

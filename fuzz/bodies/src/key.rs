@@ -1,8 +1,9 @@
 //! Names from callers: a key in a path, and a policy's pattern for keys.
 
+use pawl_backends::Scope;
 use pawl_crds::KeyPattern;
 use pawl_lock::{Key, Namespace, Owner, PolicyName, name::HoldId};
-use pawl_sidecar::{api::route, backend::Scope};
+use pawl_sidecar::api::route;
 
 /// The first line is a pattern, the rest a key as it stands in a path. A key has no control character and no segment
 /// that programs resolve, and every spelling leads to the same key.

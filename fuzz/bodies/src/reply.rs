@@ -1,13 +1,13 @@
 //! Answers of a server that claims to be Redis.
 
+use pawl_backends::{
+    redis::reply,
+    redlock::tally::{Tally, held},
+};
 use pawl_lock::{
     BackendToken, FencingToken,
     backend::{Acquired, Category, FenceVerdict, Outcome, Renewed},
     quorum::{Quorum, Verdict},
-};
-use pawl_sidecar::backend::{
-    redis::reply,
-    redlock::tally::{Tally, held},
 };
 use redis::Value;
 

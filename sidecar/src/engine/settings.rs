@@ -2,7 +2,7 @@
 
 use std::{fmt, sync::Arc, time::Duration};
 
-use crate::backend::Scope;
+use pawl_backends::Scope;
 use pawl_crds::KeyPattern;
 use pawl_lock::{Backend, Key, Namespace, PolicyName, Ttl, lease::Renew, slot::Terms};
 

@@ -2,14 +2,12 @@
 
 use std::{fmt, path::PathBuf, sync::Arc};
 
+use pawl_backends::{kubernetes::Budget, memory::MemoryStore};
 use pawl_crds::{Chosen, conditions::reasons};
 use pawl_kit::{clock::Clock, secrets::SecretDir};
 use pawl_lock::{Backend, Owner};
 
-use crate::{
-    backend::{kubernetes::Budget, memory::MemoryStore},
-    engine::{BackendConfig, OpenError, Opener},
-};
+use crate::engine::{BackendConfig, OpenError, Opener};
 use files::Files;
 
 mod files;

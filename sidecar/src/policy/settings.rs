@@ -2,6 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
+use pawl_backends::Scope;
 use pawl_crds::{Auth, KeyPattern, LockPolicy, names::DEFAULT_NAMESPACE};
 use pawl_lock::{
     Namespace, PolicyName, Ttl,
@@ -10,10 +11,7 @@ use pawl_lock::{
     slot::{Backoff, Terms},
 };
 
-use crate::{
-    backend::Scope,
-    engine::{BackendConfig, Origin, Settings},
-};
+use crate::engine::{BackendConfig, Origin, Settings};
 
 /// The bounds of the timeout of one backend call. A third of the ttl leaves time for two more tries of a renewal before
 /// the lease ends. Beyond two seconds an error serves a caller better than more waiting.

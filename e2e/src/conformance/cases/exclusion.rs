@@ -1,7 +1,7 @@
 //! Which holds exclude each other.
 
+use pawl_backends::Scope;
 use pawl_lock::{Key, backend::Attempt, lease::Mode};
-use pawl_sidecar::backend::Scope;
 
 use crate::conformance::Bed;
 

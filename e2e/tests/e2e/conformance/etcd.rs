@@ -3,6 +3,10 @@
 use std::{sync::Arc, time::Duration};
 
 use futures::future::BoxFuture;
+use pawl_backends::{
+    Scope,
+    etcd::{Etcd, EtcdConfig},
+};
 use pawl_e2e::{
     conformance::{Server, Traits},
     server::{
@@ -12,10 +16,6 @@ use pawl_e2e::{
 };
 use pawl_kit::clock::Clock;
 use pawl_lock::Backend;
-use pawl_sidecar::backend::{
-    Scope,
-    etcd::{Etcd, EtcdConfig},
-};
 
 struct Fixture {
     /// Where the proxies run.

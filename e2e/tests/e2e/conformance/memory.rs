@@ -3,10 +3,10 @@
 use std::{sync::Arc, time::Duration};
 
 use futures::future::BoxFuture;
+use pawl_backends::{Scope, memory::MemoryStore};
 use pawl_e2e::conformance::{Server, Traits};
 use pawl_kit::clock::Clock;
 use pawl_lock::Backend;
-use pawl_sidecar::backend::{Scope, memory::MemoryStore};
 
 struct MemoryServer(MemoryStore);
 

@@ -4,6 +4,10 @@
 use std::{sync::Arc, time::Duration};
 
 use futures::future::BoxFuture;
+use pawl_backends::{
+    Scope,
+    postgres::{Postgres, PostgresMode},
+};
 use pawl_e2e::{
     conformance::{Server, Traits},
     server::{
@@ -12,10 +16,6 @@ use pawl_e2e::{
     },
 };
 use pawl_lock::Backend;
-use pawl_sidecar::backend::{
-    Scope,
-    postgres::{Postgres, PostgresMode},
-};
 
 struct PostgresFixture {
     mode: PostgresMode,

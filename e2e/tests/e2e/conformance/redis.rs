@@ -4,15 +4,15 @@
 use std::{sync::Arc, time::Duration};
 
 use futures::future::BoxFuture;
+use pawl_backends::{
+    Scope,
+    redis::{Redis, RedisConfig},
+};
 use pawl_e2e::{
     conformance::{Server, Traits},
     server::redis::{RedisOptions, RedisServer},
 };
 use pawl_lock::Backend;
-use pawl_sidecar::backend::{
-    Scope,
-    redis::{Redis, RedisConfig},
-};
 
 mod topologies;
 

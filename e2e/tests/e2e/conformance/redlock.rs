@@ -3,16 +3,16 @@
 use std::{sync::Arc, time::Duration};
 
 use futures::future::BoxFuture;
+use pawl_backends::{
+    Scope,
+    redlock::{Redlock, RedlockConfig},
+};
 use pawl_e2e::{
     conformance::{Server, Traits},
     server::{redis::RedisServer, redlock::RedisNodes},
 };
 use pawl_kit::clock::Clock;
 use pawl_lock::{Backend, Ttl};
-use pawl_sidecar::backend::{
-    Scope,
-    redlock::{Redlock, RedlockConfig},
-};
 
 struct Fixture(RedisNodes);
 

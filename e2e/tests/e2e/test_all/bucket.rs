@@ -2,6 +2,10 @@
 
 use std::{sync::Arc, time::Duration};
 
+use pawl_backends::{
+    Login, Scope,
+    bucket::{Bucket, BucketConfig},
+};
 use pawl_e2e::server::{
     bucket::{self, BucketServer},
     certs::Authority,
@@ -12,10 +16,6 @@ use pawl_lock::{
     backend::{Category, Renewed},
     profile::Profile,
     record::{Floor, Form as _, MAX_BYTES},
-};
-use pawl_sidecar::backend::{
-    Login, Scope,
-    bucket::{Bucket, BucketConfig},
 };
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},

@@ -2,6 +2,13 @@
 
 use std::{sync::Arc, time::Duration};
 
+use pawl_backends::{
+    Scope,
+    bucket::{Bucket, BucketConfig},
+    etcd::{Etcd, EtcdConfig},
+    kubernetes::{Kubernetes, KubernetesConfig},
+    zookeeper::{Zookeeper, ZookeeperConfig},
+};
 use pawl_e2e::server::{
     bucket::{self, BucketServer},
     etcd::EtcdServer,
@@ -11,13 +18,6 @@ use pawl_kit::clock::Clock;
 use pawl_lock::{
     Backend, BackendToken, FencingToken, Key,
     backend::{Acquired, FenceVerdict, NewMark, ReleaseRequest, Renewed},
-};
-use pawl_sidecar::backend::{
-    Scope,
-    bucket::{Bucket, BucketConfig},
-    etcd::{Etcd, EtcdConfig},
-    kubernetes::{Kubernetes, KubernetesConfig},
-    zookeeper::{Zookeeper, ZookeeperConfig},
 };
 use tokio::time::{Instant, sleep};
 

@@ -2,6 +2,10 @@
 
 use std::{sync::Arc, time::Duration};
 
+use pawl_backends::{
+    Scope,
+    redlock::{Redlock, RedlockConfig},
+};
 use pawl_e2e::server::{
     free_port,
     redis::RedisServer,
@@ -17,10 +21,6 @@ use pawl_lock::{
     },
     lease::{Mode, Order},
     profile::Profile,
-};
-use pawl_sidecar::backend::{
-    Scope,
-    redlock::{Redlock, RedlockConfig},
 };
 use tokio::time::{Instant, sleep};
 

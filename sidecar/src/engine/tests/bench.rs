@@ -14,6 +14,7 @@ use std::{
     time::Duration,
 };
 
+use pawl_backends::memory::{Memory, MemoryStore};
 use pawl_crds::Chosen;
 use pawl_kit::{
     admin::{Readiness, StatusSource},
@@ -32,7 +33,6 @@ use prometheus::{Registry, TextEncoder};
 use tokio::{sync::Notify, task::LocalSet};
 
 use crate::{
-    backend::memory::{Memory, MemoryStore},
     engine::{
         Applied, BackendConfig, Config, Ending, Engine, EngineError, EngineFailure, LeaseInfo,
         Limits, OnTerm, OpenError, Opener, Options, Origin, Policy, Settings, WaiterHandle,

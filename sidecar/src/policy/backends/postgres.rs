@@ -2,18 +2,16 @@
 
 use std::sync::Arc;
 
+use pawl_backends::postgres::{
+    Credentials, CredentialsSource, Endpoint, Postgres, PostgresConfig, PostgresMode, SchemaName,
+    TlsSource,
+};
 use pawl_crds::conditions::reasons;
 use pawl_kit::clock::Clock;
 use pawl_lock::{Backend, Owner};
 
 use super::files::{Files, LOGIN};
-use crate::{
-    backend::postgres::{
-        Credentials, CredentialsSource, Endpoint, Postgres, PostgresConfig, PostgresMode,
-        SchemaName, TlsSource,
-    },
-    engine::{BackendConfig, OpenError},
-};
+use crate::engine::{BackendConfig, OpenError};
 
 /// Opens a Postgres in either mode.
 pub(super) fn open(

@@ -2,6 +2,11 @@
 
 use std::sync::Arc;
 
+use pawl_backends::redis::{
+    Redis, RedisCluster, RedisConfig, SentinelConfig,
+    connection::{Credentials, CredentialsSource, TlsSource},
+    errors::Failure,
+};
 use pawl_crds::{
     ApiDuration, Eviction, RedisSentinel, RedisTopology, SecretRef, conditions::reasons,
 };
@@ -11,14 +16,7 @@ use pawl_lock::{
 };
 
 use super::files::{Files, LOGIN, LoginFiles, SENTINEL_LOGIN};
-use crate::{
-    backend::redis::{
-        Redis, RedisCluster, RedisConfig, SentinelConfig,
-        connection::{Credentials, CredentialsSource, TlsSource},
-        errors::Failure,
-    },
-    engine::{BackendConfig, OpenError},
-};
+use crate::engine::{BackendConfig, OpenError};
 
 /// Opens one Redis.
 pub(super) fn open(

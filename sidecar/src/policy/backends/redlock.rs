@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use pawl_backends::redlock::{Redlock, RedlockConfig};
 use pawl_crds::{ApiDuration, conditions::reasons};
 use pawl_kit::clock::Clock;
 use pawl_lock::Backend;
@@ -10,10 +11,7 @@ use super::{
     files::{Files, LOGIN},
     redis::{credentials, tls_source},
 };
-use crate::{
-    backend::redlock::{Redlock, RedlockConfig},
-    engine::{BackendConfig, OpenError},
-};
+use crate::engine::{BackendConfig, OpenError};
 
 /// Opens the nodes.
 pub(super) fn open(

@@ -2,21 +2,19 @@
 
 use std::{sync::Arc, time::Duration};
 
+use pawl_backends::{
+    Login, Source,
+    bucket::{Bucket, BucketConfig},
+    etcd::{Etcd, EtcdConfig},
+    kubernetes::{ApiAccess, Budget, Kubernetes, KubernetesConfig},
+    zookeeper::{Zookeeper, ZookeeperConfig},
+};
 use pawl_crds::{SecretRef, Tls, conditions::reasons};
 use pawl_kit::clock::Clock;
 use pawl_lock::{Backend, BackendError, backend::Category};
 
 use super::files::{Files, LOGIN};
-use crate::{
-    backend::{
-        Login, Source,
-        bucket::{Bucket, BucketConfig},
-        etcd::{Etcd, EtcdConfig},
-        kubernetes::{ApiAccess, Budget, Kubernetes, KubernetesConfig},
-        zookeeper::{Zookeeper, ZookeeperConfig},
-    },
-    engine::{BackendConfig, OpenError},
-};
+use crate::engine::{BackendConfig, OpenError};
 
 type Opened = Result<Arc<dyn Backend>, OpenError>;
 

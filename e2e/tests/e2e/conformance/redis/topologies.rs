@@ -3,6 +3,10 @@
 use std::{sync::Arc, time::Duration};
 
 use futures::future::BoxFuture;
+use pawl_backends::{
+    Scope,
+    redis::{Redis, RedisCluster, RedisConfig, SentinelConfig, connection::CredentialsSource},
+};
 use pawl_e2e::{
     conformance::{Server, Traits},
     server::{
@@ -12,10 +16,6 @@ use pawl_e2e::{
     },
 };
 use pawl_lock::Backend;
-use pawl_sidecar::backend::{
-    Scope,
-    redis::{Redis, RedisCluster, RedisConfig, SentinelConfig, connection::CredentialsSource},
-};
 
 /// No server is replaced: a failover may lose the newest holds, and `redis_faults` tests that.
 const NEVER: Duration = Duration::from_hours(1);

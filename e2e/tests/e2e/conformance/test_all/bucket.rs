@@ -3,6 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use futures::future::BoxFuture;
+use pawl_backends::{Scope, bucket::Bucket};
 use pawl_e2e::{
     conformance::{Server, Traits},
     server::{
@@ -11,7 +12,6 @@ use pawl_e2e::{
     },
 };
 use pawl_lock::Backend;
-use pawl_sidecar::backend::{Scope, bucket::Bucket};
 use rustix::process::Signal;
 
 /// A server behind a proxy.

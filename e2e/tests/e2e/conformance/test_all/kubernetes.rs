@@ -4,6 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use crate::test_all::kubernetes::fixture::{NAMESPACE, config, least_access};
 use futures::future::BoxFuture;
+use pawl_backends::{Scope, kubernetes::Kubernetes};
 use pawl_e2e::{
     conformance::{Server, Traits},
     server::{
@@ -12,7 +13,6 @@ use pawl_e2e::{
     },
 };
 use pawl_lock::Backend;
-use pawl_sidecar::backend::{Scope, kubernetes::Kubernetes};
 
 /// A server, and an account with the permissions of a sidecar.
 struct Fixture {

@@ -4,6 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use crate::test_all::zookeeper::fixture::config;
 use futures::future::BoxFuture;
+use pawl_backends::{Scope, zookeeper::Zookeeper};
 use pawl_e2e::{
     conformance::{Server, Traits},
     server::{
@@ -12,7 +13,6 @@ use pawl_e2e::{
     },
 };
 use pawl_lock::Backend;
-use pawl_sidecar::backend::{Scope, zookeeper::Zookeeper};
 
 const TICK: Duration = Duration::from_millis(500);
 

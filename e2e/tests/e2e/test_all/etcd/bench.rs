@@ -5,6 +5,10 @@ use std::{
     time::Duration,
 };
 
+use pawl_backends::{
+    Scope,
+    etcd::{Etcd, EtcdConfig, Login},
+};
 use pawl_e2e::server::etcd::{EtcdOptions, EtcdServer};
 use pawl_kit::{clock::Clock, secrets::Secret};
 use pawl_lock::{
@@ -14,10 +18,6 @@ use pawl_lock::{
         RenewRequest, Renewed,
     },
     lease::{Mode, Order},
-};
-use pawl_sidecar::backend::{
-    Scope,
-    etcd::{Etcd, EtcdConfig, Login},
 };
 use tokio::{
     task::JoinSet,

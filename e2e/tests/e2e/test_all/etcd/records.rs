@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use base64::{Engine as _, prelude::BASE64_STANDARD};
+use pawl_backends::etcd::EtcdConfig;
 use pawl_e2e::server::{
     etcd::EtcdServer,
     proxy::{Fault, Proxy},
@@ -11,7 +12,6 @@ use pawl_lock::{
     Backend, Key,
     backend::{Abandoned, Acquired, Attempt, Category, Renewed},
 };
-use pawl_sidecar::backend::etcd::EtcdConfig;
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep, timeout};
 

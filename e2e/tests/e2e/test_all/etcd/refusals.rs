@@ -3,6 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use base64::{Engine as _, prelude::BASE64_STANDARD};
+use pawl_backends::etcd::EtcdConfig;
 use pawl_e2e::server::{
     certs::Authority,
     etcd::{EtcdOptions, EtcdServer},
@@ -11,7 +12,6 @@ use pawl_e2e::server::{
     redis::RedisServer,
 };
 use pawl_lock::backend::{Category, Outcome};
-use pawl_sidecar::backend::etcd::EtcdConfig;
 use serde_json::json;
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},

@@ -60,7 +60,7 @@ async fn a_crash_of_the_server_costs_no_hold() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_replaced_cluster_grants_nothing_for_the_longest_ttl() {
     let server = EtcdServer::start();
-    let config = pawl_sidecar::backend::etcd::EtcdConfig {
+    let config = pawl_backends::etcd::EtcdConfig {
         max_ttl: pawl_lock::Ttl::try_new(Duration::from_secs(5)).unwrap(),
         ..super::bench::config(server.url())
     };

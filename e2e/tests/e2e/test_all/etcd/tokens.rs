@@ -3,12 +3,12 @@
 use std::{sync::Arc, time::Duration};
 
 use futures::future::join_all;
+use pawl_backends::etcd::EtcdConfig;
 use pawl_e2e::server::etcd::EtcdServer;
 use pawl_lock::{
     Key,
     backend::{Attempt, BackendEvent, Category, Renewed},
 };
-use pawl_sidecar::backend::etcd::EtcdConfig;
 use tempfile::TempDir;
 use tokio::time::{Instant, sleep};
 

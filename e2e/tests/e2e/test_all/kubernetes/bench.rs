@@ -10,6 +10,10 @@ use kube::{
     Api,
     api::{DeleteParams, ListParams, Patch, PatchParams},
 };
+use pawl_backends::{
+    Scope,
+    kubernetes::{Kubernetes, KubernetesConfig},
+};
 use pawl_e2e::server::kubernetes::{Access, Account, Front, KubernetesServer};
 use pawl_lock::{
     BackendToken, HoldId, Key, Namespace, Owner, PolicyName, Ttl,
@@ -18,10 +22,6 @@ use pawl_lock::{
         Renewed,
     },
     lease::{Mode, Order},
-};
-use pawl_sidecar::backend::{
-    Scope,
-    kubernetes::{Kubernetes, KubernetesConfig},
 };
 use serde_json::Value;
 use tokio::{sync::mpsc, task::JoinSet, time::Instant};
@@ -98,7 +98,7 @@ impl<'a> Bench<'a> {
         let mut access = self.server.config_of(&self.account);
         access.cluster_url = front.url().parse().unwrap();
         let mut config = self.config();
-        config.access = pawl_sidecar::backend::kubernetes::ApiAccess::Given(Box::new(access));
+        config.access = pawl_backends::kubernetes::ApiAccess::Given(Box::new(access));
         Sidecar::new(config)
     }
 

@@ -1,12 +1,12 @@
 //! The backend's configuration in tests.
 
-use pawl_e2e::server::kubernetes::Access;
-use pawl_kit::clock::Clock;
-use pawl_lock::{Namespace, PolicyName};
-use pawl_sidecar::backend::{
+use pawl_backends::{
     Scope,
     kubernetes::{ApiAccess, Budget, KubernetesConfig},
 };
+use pawl_e2e::server::kubernetes::Access;
+use pawl_kit::clock::Clock;
+use pawl_lock::{Namespace, PolicyName};
 
 /// The namespace of the locks.
 pub(crate) const NAMESPACE: &str = "team";

@@ -86,7 +86,7 @@ async fn an_invalid_token_is_a_configuration_error() {
     let mut access = bench.server.config_of(&bench.account);
     access.auth_info.token = Some("secret-of-another-cluster".to_owned().into());
     let mut config = bench.config();
-    config.access = pawl_sidecar::backend::kubernetes::ApiAccess::Given(Box::new(access));
+    config.access = pawl_backends::kubernetes::ApiAccess::Given(Box::new(access));
     let a = crate::test_all::kubernetes::bench::Sidecar::new(config);
     for error in [
         a.backend.check().await.unwrap_err(),

@@ -2,12 +2,12 @@
 
 use std::sync::Arc;
 
+use pawl_backends::{Scope, kubernetes::Kubernetes};
 use pawl_e2e::server::certs::{Authority, Identity};
 use pawl_lock::{
     Backend as _, BackendError,
     backend::{Category, Outcome},
 };
-use pawl_sidecar::backend::{Scope, kubernetes::Kubernetes};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject};
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},

@@ -10,12 +10,12 @@ use std::{
     time::Duration,
 };
 
+use pawl_backends::postgres::{Postgres, PostgresMode};
 use pawl_e2e::server::postgres::{PostgresOptions, PostgresServer};
 use pawl_lock::{
     Backend,
     backend::{Attempt, Category, Finding},
 };
-use pawl_sidecar::backend::postgres::{Postgres, PostgresMode};
 use tokio::{
     io::copy_bidirectional,
     net::{TcpListener, TcpStream},

@@ -6,6 +6,10 @@ use std::{
     time::Duration,
 };
 
+use pawl_backends::{
+    Scope,
+    postgres::{Credentials, Postgres, PostgresConfig, PostgresMode},
+};
 use pawl_e2e::server::{
     Program,
     holder::Holder,
@@ -19,10 +23,6 @@ use pawl_lock::{
         ReleaseRequest, RenewRequest, Renewed,
     },
     lease::{Mode, Order},
-};
-use pawl_sidecar::backend::{
-    Scope,
-    postgres::{Credentials, Postgres, PostgresConfig, PostgresMode},
 };
 use tokio::{
     task::JoinSet,

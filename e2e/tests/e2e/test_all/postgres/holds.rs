@@ -3,6 +3,7 @@
 use std::{cell::Cell, sync::Arc, time::Duration};
 
 use futures::future::join_all;
+use pawl_backends::postgres::{PostgresMode, SchemaName, schema_sql};
 use pawl_e2e::server::{
     distance::{Distance, round_trips},
     pgbouncer::PgBouncer,
@@ -14,7 +15,6 @@ use pawl_lock::{
     lease::Mode,
     profile::Profile,
 };
-use pawl_sidecar::backend::postgres::{PostgresMode, SchemaName, schema_sql};
 use serde_json::json;
 use tokio::time::{Instant, sleep};
 

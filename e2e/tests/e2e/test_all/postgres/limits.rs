@@ -3,12 +3,12 @@
 use std::time::Duration;
 
 use futures::future::join_all;
+use pawl_backends::postgres::{Postgres, PostgresMode};
 use pawl_e2e::server::postgres::{PostgresOptions, PostgresServer};
 use pawl_lock::{
     Backend,
     backend::{Abandoned, Acquired, Attempt, Category, Outcome},
 };
-use pawl_sidecar::backend::postgres::{Postgres, PostgresMode};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::test_all::postgres::helpers::*;

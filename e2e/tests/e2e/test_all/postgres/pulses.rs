@@ -3,9 +3,9 @@
 use std::{sync::Arc, thread, time::Duration};
 
 use futures::future::join_all;
+use pawl_backends::postgres::{PostgresMode, SchemaName, schema_sql};
 use pawl_e2e::server::postgres::{PostgresOptions, PostgresServer};
 use pawl_lock::backend::{Attempt, Granted, Renewed};
-use pawl_sidecar::backend::postgres::{PostgresMode, SchemaName, schema_sql};
 use tokio::time::{Instant, sleep};
 
 use crate::test_all::postgres::helpers::*;

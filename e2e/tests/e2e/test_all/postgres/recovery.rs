@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
+use pawl_backends::postgres::{PostgresMode, SchemaName, schema_sql};
 use pawl_e2e::server::{
     pgbouncer::PgBouncer,
     postgres::{PostgresOptions, PostgresServer, boot_clock},
 };
 use pawl_lock::{Backend, Deadline, backend::Attempt};
-use pawl_sidecar::backend::postgres::{PostgresMode, SchemaName, schema_sql};
 use tokio::time::{Instant, sleep};
 
 use crate::test_all::postgres::helpers::*;

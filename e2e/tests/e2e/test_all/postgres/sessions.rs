@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
+use pawl_backends::postgres::PostgresMode;
 use pawl_e2e::server::{
     postgres::{PostgresOptions, PostgresServer, boot_clock},
     wire::Wire,
 };
 use pawl_lock::backend::{Attempt, BackendEvent, Renewed};
-use pawl_sidecar::backend::postgres::PostgresMode;
 use tokio::time::{Instant, sleep};
 
 use crate::test_all::postgres::helpers::*;

@@ -3,6 +3,7 @@
 use std::{cell::Cell, sync::Mutex, time::Duration};
 
 use futures::{StreamExt as _, stream::FuturesUnordered};
+use pawl_backends::postgres::{Postgres, PostgresMode, SchemaName, grants_sql, schema_sql};
 use pawl_e2e::server::{
     pgbouncer::PgBouncer,
     postgres::{PostgresOptions, PostgresServer},
@@ -11,7 +12,6 @@ use pawl_lock::{
     Backend, Key,
     backend::{Acquired, Category, Outcome},
 };
-use pawl_sidecar::backend::postgres::{Postgres, PostgresMode, SchemaName, grants_sql, schema_sql};
 use tokio::time::{Instant, sleep};
 
 use crate::test_all::postgres::helpers::*;

@@ -2,6 +2,7 @@
 
 use std::{sync::Arc, thread, time::Duration};
 
+use pawl_backends::postgres::PostgresMode;
 use pawl_e2e::server::{
     postgres::{PostgresOptions, PostgresServer},
     proxy::{Fault, Proxy},
@@ -10,7 +11,6 @@ use pawl_lock::{
     Backend,
     backend::{Acquired, Attempt, Outcome},
 };
-use pawl_sidecar::backend::postgres::PostgresMode;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::test_all::postgres::helpers::*;

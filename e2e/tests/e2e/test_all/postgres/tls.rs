@@ -1,8 +1,13 @@
 //! Credentials and TLS: what is wrong is told without a secret, and nothing falls back to plain text.
 
-use std::sync::{Arc, Mutex};
-use std::time::Duration;
+use std::{
+    sync::{Arc, Mutex},
+    time::Duration,
+};
 
+use pawl_backends::postgres::{
+    Credentials, Postgres, PostgresConfig, PostgresMode, SchemaName, grants_sql,
+};
 use pawl_e2e::server::{
     certs::{Authority, Identity},
     postgres::{PostgresOptions, PostgresServer},
@@ -11,9 +16,6 @@ use pawl_kit::secrets::SecretDir;
 use pawl_lock::{
     Backend,
     backend::{Acquired, Category},
-};
-use pawl_sidecar::backend::postgres::{
-    Credentials, Postgres, PostgresConfig, PostgresMode, SchemaName, grants_sql,
 };
 use tokio::time::{Instant, sleep};
 

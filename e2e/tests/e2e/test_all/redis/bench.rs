@@ -3,6 +3,13 @@
 use std::{sync::Arc, time::Duration};
 
 use hyper::{Method, StatusCode};
+use pawl_backends::{
+    Scope,
+    redis::{
+        Redis, RedisCluster, RedisConfig, SentinelConfig,
+        connection::{Credentials, CredentialsSource},
+    },
+};
 use pawl_e2e::{
     http::{Connection, Lease},
     server::{
@@ -18,13 +25,6 @@ use pawl_lock::{
         RenewRequest, Renewed,
     },
     lease::{Mode, Order},
-};
-use pawl_sidecar::backend::{
-    Scope,
-    redis::{
-        Redis, RedisCluster, RedisConfig, SentinelConfig,
-        connection::{Credentials, CredentialsSource},
-    },
 };
 use tokio::time::Instant;
 

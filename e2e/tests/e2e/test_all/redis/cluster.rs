@@ -8,6 +8,7 @@ use std::{
     time::Duration,
 };
 
+use pawl_backends::redis::{RedisCluster, RedisConfig};
 use pawl_crds::conditions::reasons;
 use pawl_e2e::server::{cluster::RedisClusterSet, redis::RedisOptions};
 use pawl_lock::{
@@ -16,7 +17,6 @@ use pawl_lock::{
         Acquired, Attempt, BackendEvent, Category, Events, Granted, Outcome, Place, Renewed,
     },
 };
-use pawl_sidecar::backend::redis::{RedisCluster, RedisConfig};
 use tokio::{
     sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel},
     task::JoinSet,

@@ -1,10 +1,10 @@
 //! Servers with renamed or disabled commands.
 
+use pawl_backends::redis::RedisConfig;
 use pawl_lock::{
     Backend,
     backend::{Category, Outcome},
 };
-use pawl_sidecar::backend::redis::RedisConfig;
 
 use super::bench::{attempt, backend, configured, fails, release, server, take};
 

@@ -2,12 +2,12 @@
 
 use std::{sync::Arc, time::Duration};
 
+use pawl_backends::redis::RedisConfig;
 use pawl_e2e::server::{cluster::RedisClusterSet, replication::Pair, sentinel::SentinelSet};
 use pawl_lock::{
     Backend,
     backend::{Acquired, Attempt, Category, Granted, Outcome},
 };
-use pawl_sidecar::backend::redis::RedisConfig;
 use tokio::{
     task::JoinSet,
     time::{Instant, sleep},

@@ -3,13 +3,13 @@
 use std::{sync::Arc, time::Duration};
 
 use futures::future::join_all;
+use pawl_backends::redis::Redis;
 use pawl_e2e::server::redis::RedisServer;
 use pawl_lock::{
     Backend, BackendToken,
     backend::{Acquired, Attempt, BackendEvent, Events, Place, Renewed},
     profile::Profile,
 };
-use pawl_sidecar::backend::redis::Redis;
 use tokio::{
     sync::Notify,
     task::JoinSet,

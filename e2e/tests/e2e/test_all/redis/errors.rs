@@ -2,12 +2,12 @@
 
 use std::{sync::Arc, time::Duration};
 
+use pawl_backends::redis::{Redis, RedisConfig};
 use pawl_e2e::server::redis::{RedisOptions, RedisServer};
 use pawl_lock::{
     Backend,
     backend::{Category, Outcome},
 };
-use pawl_sidecar::backend::redis::{Redis, RedisConfig};
 use tokio::time::{Instant, sleep};
 
 use super::bench::{attempt, backend, configured, fails, release, server, take, take_in_the_end};

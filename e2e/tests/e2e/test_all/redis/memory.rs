@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
+use pawl_backends::redis::RedisConfig;
 use pawl_lock::{
     Backend, FencingToken,
     backend::{Acquired, Attempt, Category, Outcome, Place, Renewed},
 };
-use pawl_sidecar::backend::redis::RedisConfig;
 
 use super::bench::{
     abandonment, attempt, backend, configured, fails, key, release, renew, server, take,

@@ -5,6 +5,7 @@
 
 use std::{collections::HashMap, fmt::Write as _, time::Duration};
 
+use pawl_backends::redis::Redis;
 use pawl_e2e::server::{
     clock::ShiftedClock,
     redis::{RedisOptions, RedisServer},
@@ -14,7 +15,6 @@ use pawl_lock::{
     backend::{Acquired, Attempt, Granted, Place, ReleaseRequest, Renewed},
     lease::{Mode, Order},
 };
-use pawl_sidecar::backend::redis::Redis;
 use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
 
 use super::bench::{abandonment, attempt, backend, release, renew};

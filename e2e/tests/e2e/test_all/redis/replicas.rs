@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use pawl_backends::redis::RedisConfig;
 use pawl_e2e::{
     server::{
         distance::Distance,
@@ -14,7 +15,6 @@ use pawl_lock::{
     Backend,
     backend::{Acquired, Category, Outcome, Renewed},
 };
-use pawl_sidecar::backend::redis::RedisConfig;
 use serde_json::json;
 use tokio::{
     task::JoinSet,

@@ -2,10 +2,10 @@
 
 use std::sync::LazyLock;
 
-use pawl_e2e::server::redis::RedisServer;
-use pawl_sidecar::backend::redis::scripts::{
+use pawl_backends::redis::scripts::{
     ABANDON, ACQUIRE, FENCE, INSPECT, PROBE, RAISE, RELEASE, RENEW, Script, TAKE_BACK,
 };
+use pawl_e2e::server::redis::RedisServer;
 
 use super::bench::server;
 

@@ -5,6 +5,10 @@ use std::{
     time::Duration,
 };
 
+use pawl_backends::redis::{
+    Redis, RedisConfig,
+    connection::{Credentials, CredentialsSource, TlsSource},
+};
 use pawl_e2e::{
     server::{
         certs::{Authority, Identity, trusting},
@@ -16,10 +20,6 @@ use pawl_kit::secrets::Secret;
 use pawl_lock::{
     Backend,
     backend::{Category, Outcome},
-};
-use pawl_sidecar::backend::redis::{
-    Redis, RedisConfig,
-    connection::{Credentials, CredentialsSource, TlsSource},
 };
 use rustls::ClientConfig;
 use serde_json::json;

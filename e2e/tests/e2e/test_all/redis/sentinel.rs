@@ -2,6 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
+use pawl_backends::redis::{Redis, RedisConfig, SentinelConfig, connection::TlsSource};
 use pawl_crds::conditions::reasons;
 use pawl_e2e::server::{
     certs::Authority,
@@ -12,7 +13,6 @@ use pawl_lock::{
     Backend,
     backend::{Category, Renewed},
 };
-use pawl_sidecar::backend::redis::{Redis, RedisConfig, SentinelConfig, connection::TlsSource};
 use tokio::{
     task::JoinSet,
     time::{Instant, sleep},

@@ -2,12 +2,12 @@
 
 use std::{sync::Arc, time::Duration};
 
+use pawl_backends::redis::{Redis, RedisConfig};
 use pawl_e2e::server::proxy::{Fault, Proxy};
 use pawl_lock::{
     Backend,
     backend::{BackendEvent, Events, Renewed},
 };
-use pawl_sidecar::backend::redis::{Redis, RedisConfig};
 use tokio::{
     task::JoinSet,
     time::{Instant, sleep, timeout},

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
+use pawl_backends::redis::RedisConfig;
 use pawl_e2e::sidecar::Sidecar;
 use pawl_lock::{Backend as _, Ttl, backend::Attempt, lease::Mode};
-use pawl_sidecar::backend::redis::RedisConfig;
 use serde_json::json;
 use tempfile::TempDir;
 

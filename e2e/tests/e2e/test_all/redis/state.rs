@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use pawl_backends::redis::RedisConfig;
 use pawl_e2e::server::{
     clock::ShiftedClock,
     redis::{RedisOptions, RedisServer},
@@ -10,7 +11,6 @@ use pawl_lock::{
     Backend,
     backend::{Abandoned, Acquired, Renewed},
 };
-use pawl_sidecar::backend::redis::RedisConfig;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::bench::{

@@ -2,13 +2,13 @@
 
 use std::{sync::Arc, time::Duration};
 
-use pawl_e2e::server::redlock::RedisNodes;
-use pawl_kit::clock::Clock;
-use pawl_lock::{Namespace, PolicyName, Ttl};
-use pawl_sidecar::backend::{
+use pawl_backends::{
     Scope,
     redlock::{Redlock, RedlockConfig},
 };
+use pawl_e2e::server::redlock::RedisNodes;
+use pawl_kit::clock::Clock;
+use pawl_lock::{Namespace, PolicyName, Ttl};
 
 use tokio::time::{Instant, sleep};
 

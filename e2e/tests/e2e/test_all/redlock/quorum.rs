@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use futures::future::join_all;
+use pawl_backends::{redis::connection::TlsSource, redlock::RedlockConfig};
 use pawl_e2e::server::{
     certs::Authority,
     proxy::{Fault, Proxy},
@@ -13,7 +14,6 @@ use pawl_lock::{
     Backend, Deadline,
     backend::{Category, RenewRequest, Renewed},
 };
-use pawl_sidecar::backend::{redis::connection::TlsSource, redlock::RedlockConfig};
 use tokio::time::{Instant, sleep};
 
 use crate::test_all::redlock::{ask, attempt, backend, configured, take};

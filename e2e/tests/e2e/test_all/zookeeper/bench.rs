@@ -5,15 +5,15 @@ use std::{
     time::Duration,
 };
 
+use pawl_backends::{
+    Scope,
+    zookeeper::{Zookeeper, ZookeeperConfig},
+};
 use pawl_e2e::server::zookeeper::ZookeeperServer;
 use pawl_lock::{
     BackendError, HoldId, Key, Owner, Ttl,
     backend::{Acquired, Attempt, Backend, BackendEvent, Events, Granted, RenewRequest, Renewed},
     lease::{Mode, Order},
-};
-use pawl_sidecar::backend::{
-    Scope,
-    zookeeper::{Zookeeper, ZookeeperConfig},
 };
 use tokio::{
     task::JoinSet,

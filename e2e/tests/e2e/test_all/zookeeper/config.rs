@@ -2,12 +2,12 @@
 
 use std::{sync::Arc, time::Duration};
 
+use pawl_backends::{Login, Scope, zookeeper::ZookeeperConfig};
 use pawl_e2e::server::proxy::Proxy;
 use pawl_lock::{
     Backend,
     backend::{Category, Outcome},
 };
-use pawl_sidecar::backend::{Login, Scope, zookeeper::ZookeeperConfig};
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
     net::TcpListener,

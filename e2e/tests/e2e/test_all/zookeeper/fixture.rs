@@ -2,8 +2,8 @@
 
 use std::{sync::Arc, time::Duration};
 
+use pawl_backends::{Scope, zookeeper::ZookeeperConfig};
 use pawl_kit::clock::Clock;
-use pawl_sidecar::backend::{Scope, zookeeper::ZookeeperConfig};
 
 /// The configuration of a sidecar that reaches the servers at these ports.
 pub(crate) fn config(ports: &[u16], scope: &Scope) -> ZookeeperConfig {

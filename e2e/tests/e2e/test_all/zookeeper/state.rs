@@ -197,7 +197,7 @@ async fn a_version_that_returns_after_a_deletion_is_not_written_on() {
     let mut configuration = config(&[server.port()], &scope());
     // It does not run, so no watch corrects what it remembers.
     let old: &dyn pawl_lock::Backend =
-        &pawl_sidecar::backend::zookeeper::Zookeeper::open(configuration.clone());
+        &pawl_backends::zookeeper::Zookeeper::open(configuration.clone());
     let Attempt {
         key,
         hold,

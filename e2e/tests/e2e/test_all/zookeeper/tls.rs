@@ -2,8 +2,8 @@
 
 use std::{sync::Arc, time::Duration};
 
+use pawl_backends::zookeeper::ZookeeperConfig;
 use pawl_e2e::server::{certs::Authority, zookeeper::ZookeeperServer};
-use pawl_sidecar::backend::zookeeper::ZookeeperConfig;
 use tokio::time::{Instant, sleep};
 
 use crate::test_all::zookeeper::{

@@ -1,0 +1,140 @@
+//! The client of `object_store` for a policy. It is made anew when the policy's secret files change.
+
+use std::sync::Arc;
+
+use object_store::{
+    Error, ObjectStore, RetryConfig, aws::AmazonS3Builder, azure::MicrosoftAzureBuilder,
+    gcp::GoogleCloudStorageBuilder,
+};
+use parking_lot::Mutex;
+use pawl_crds::conditions::reasons;
+use pawl_kit::secrets::Fingerprint;
+use pawl_lock::{
+    BackendError,
+    backend::{Category, Outcome},
+};
+
+use super::{BucketConfig, transport::Transport};
+use crate::{Login, cas::server_clock::ServerClock, connection::pool::causes};
+
+type Objects = Arc<dyn ObjectStore>;
+
+pub(super) struct Client {
+    pub(super) config: BucketConfig,
+    pub(super) server_clock: Arc<ServerClock>,
+    /// With the version of the files that it was made from.
+    made: Mutex<Option<(Option<Fingerprint>, Objects)>>,
+}
+
+impl Client {
+    pub(super) fn new(config: BucketConfig) -> Self {
+        Self {
+            server_clock: Arc::new(ServerClock::new(config.clock.clone())),
+            config,
+            made: Mutex::new(None),
+        }
+    }
+
+    /// The scheme of the URL, and the bucket's name.
+    pub(super) fn bucket(&self) -> (&str, &str) {
+        let (scheme, rest) = self.config.url.split_once("://").unwrap_or_default();
+        (scheme, rest.split('/').next().unwrap_or_default())
+    }
+
+    pub(super) fn objects(&self) -> Result<Objects, BackendError> {
+        let mut made = self.made.lock();
+        if let Some((_, objects)) = &*made {
+            return Ok(Arc::clone(objects));
+        }
+        let files = (self.config.files)();
+        // The library's message may quote the credentials.
+        let objects = self.make((self.config.login)()?).map_err(|_| {
+            let message = "the credentials of the bucket cannot be used: gs:// needs the JSON key of a service account as the password, \
+                           az:// the storage account as the username and its key as the password";
+            BackendError::refused(Category::Config, message)
+        })?;
+        *made = Some((files, Arc::clone(&objects)));
+        Ok(objects)
+    }
+
+    /// Has the next request use the secret files as they are now.
+    pub(super) fn reload(&self) {
+        let files = (self.config.files)();
+        self.made.lock().take_if(|(used, _)| *used != files);
+    }
+
+    /// Converts the error of a request.
+    pub(super) fn failed(&self, error: &Error) -> BackendError {
+        self.reload();
+        let known = causes(error).find_map(|cause| cause.downcast_ref::<BackendError>());
+        known.cloned().unwrap_or_else(|| {
+            let message = format!(
+                "{} does not answer as a bucket does: check endpoint and credentials ({error})",
+                self.config.url
+            );
+            BackendError::new(Category::Config, Outcome::Unknown, message)
+                .with_reason(reasons::VERSION_UNSUPPORTED)
+        })
+    }
+
+    fn make(&self, login: Option<Login>) -> Result<Objects, Error> {
+        let BucketConfig {
+            endpoint,
+            region,
+            tls,
+            ..
+        } = &self.config;
+        let (scheme, bucket) = self.bucket();
+        let transport = Transport::new(Arc::clone(tls), bucket, Arc::clone(&self.server_clock));
+        let once = RetryConfig {
+            max_retries: 0,
+            ..RetryConfig::default()
+        };
+        Ok(match scheme {
+            "gs" => {
+                let mut builder = login.map_or_else(GoogleCloudStorageBuilder::from_env, |login| {
+                    GoogleCloudStorageBuilder::new()
+                        .with_service_account_key(login.password.expose())
+                });
+                if let Some(endpoint) = endpoint {
+                    builder = builder.with_base_url(endpoint);
+                }
+                builder = builder.with_bucket_name(bucket).with_retry(once);
+                Arc::new(builder.with_http_connector(transport).build()?)
+            }
+            "az" => {
+                let endpoint = endpoint.clone().unwrap_or_default();
+                let account = endpoint.split(['/', '.']).nth(2).unwrap_or_default();
+                let mut builder = match login {
+                    None => MicrosoftAzureBuilder::from_env().with_account(account),
+                    Some(login) => MicrosoftAzureBuilder::new()
+                        .with_account(login.username)
+                        .with_access_key(login.password.expose()),
+                };
+                builder = builder.with_endpoint(endpoint);
+                builder = builder.with_container_name(bucket).with_retry(once);
+                Arc::new(builder.with_http_connector(transport).build()?)
+            }
+            _ => {
+                let mut builder = login.map_or_else(AmazonS3Builder::from_env, |login| {
+                    AmazonS3Builder::new()
+                        .with_access_key_id(login.username)
+                        .with_secret_access_key(login.password.expose())
+                });
+                if let Some(endpoint) = endpoint {
+                    // This setting goes before all endpoints in the environment.
+                    builder = builder
+                        .with_config(object_store::aws::AmazonS3ConfigKey::S3Endpoint, endpoint);
+                }
+                if let Some(region) = region {
+                    builder = builder.with_region(region);
+                }
+                builder = builder
+                    .with_bucket_name(bucket)
+                    .with_retry(once)
+                    .with_disable_bulk_delete(true);
+                Arc::new(builder.with_http_connector(transport).build()?)
+            }
+        })
+    }
+}

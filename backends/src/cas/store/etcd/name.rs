@@ -1,0 +1,94 @@
+//! The keys in etcd: `pawl/lock/<scope>|<key>`, `pawl/fence/<scope>|<key>` and `pawl/pulse/<scope>|<number>`.
+
+use pawl_lock::Key;
+
+use super::Name;
+use crate::Scope;
+
+/// The first part of the keys, in the order in which they are listed.
+const KINDS: [&str; 3] = ["pawl/fence/", "pawl/lock/", "pawl/pulse/"];
+const SWEEP: &str = "pawl/sweep/";
+
+/// The key of a record.
+pub(super) fn stored(scope: &Scope, name: &Name) -> Vec<u8> {
+    let [fence, lock, pulse] = KINDS;
+    let stored = match name {
+        Name::Fence(key) => format!("{fence}{}", scope.name(key)),
+        Name::Lock(key) => format!("{lock}{}", scope.name(key)),
+        Name::Pulse(id) => format!("{pulse}{scope}|{id}"),
+        Name::Floor => format!("pawl/base/{scope}|"),
+        Name::Sweep => format!("{SWEEP}{scope}"),
+    };
+    stored.into_bytes()
+}
+
+/// The record of a key.
+pub(super) fn parse(scope: &Scope, stored: &[u8]) -> Option<Name> {
+    let stored = std::str::from_utf8(stored).ok()?;
+    let part = |kind| {
+        let rest = stored.strip_prefix(kind)?.strip_prefix(scope.as_str())?;
+        rest.strip_prefix('|')
+    };
+    let [fence, lock, pulse] = KINDS;
+    if let Some(key) = part(fence) {
+        return Key::try_new(key).ok().map(Name::Fence);
+    }
+    if let Some(key) = part(lock) {
+        return Key::try_new(key).ok().map(Name::Lock);
+    }
+    part(pulse)?.parse().ok().map(Name::Pulse)
+}
+
+/// The first key, and the end, of all keys with this prefix.
+pub(super) fn range(prefix: String) -> (Vec<u8>, Vec<u8>) {
+    let first = prefix.into_bytes();
+    let mut end = first.clone();
+    // All prefixes end in a printable character.
+    if let Some(last) = end.last_mut() {
+        *last += 1;
+    }
+    (first, end)
+}
+
+/// The ranges that have the records after this one.
+pub(super) fn ranges_after(
+    scope: &Scope,
+    after: Option<&Name>,
+) -> impl Iterator<Item = (Vec<u8>, Vec<u8>)> {
+    let after = after.map(|name| [stored(scope, name), vec![0]].concat());
+    let ranges = KINDS.map(|kind| range(format!("{kind}{scope}|")));
+    ranges.into_iter().filter_map(move |(first, end)| {
+        let first = first.max(after.clone().unwrap_or_default());
+        (first < end).then_some((first, end))
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_list_goes_through_all_records_of_a_scope() {
+        let scope = Scope::with_prefix("s").unwrap();
+        let key = Key::try_new("a|b/c").unwrap();
+        let names = [Name::Fence(key.clone()), Name::Lock(key), Name::Pulse(0x1f)];
+        let mut last = None;
+        for (index, name) in names.iter().enumerate() {
+            let stored = stored(&scope, name);
+            assert_eq!(parse(&scope, &stored).as_ref(), Some(name));
+            let ranges: Vec<_> = ranges_after(&scope, last).collect();
+            assert!(
+                ranges
+                    .iter()
+                    .any(|(first, end)| *first <= stored && stored < *end)
+            );
+            assert!(ranges.len() >= names.len() - index);
+            let other = Scope::with_prefix("s2").unwrap();
+            assert_eq!(parse(&other, &stored), None);
+            last = Some(name);
+        }
+        let left = ranges_after(&scope, last);
+        let last = stored(&scope, &names[2]);
+        assert!(left.into_iter().all(|(first, _)| first > last));
+    }
+}

@@ -1,0 +1,44 @@
+//! Versions of records, which are valid only in the session that read them.
+//!
+//! A cluster that is restored from a backup reaches the same revisions again, with other content.
+//! If that happens while a sidecar is disconnected, no response shows it, and a write that compares
+//! a cached revision could overwrite another holder.
+
+use std::sync::Arc;
+
+use pawl_lock::record::Version;
+
+use super::{connection::Link, proto::KeyValue};
+use crate::cas::store::Stored;
+
+/// A period in which the cluster's history is known to be continuous. It ends with its connection,
+/// or when a restore is detected behind a proxy that kept the connection open.
+pub(super) struct Session {
+    pub(super) link: Arc<Link>,
+    number: u64,
+}
+
+impl Session {
+    pub(super) const fn new(link: Arc<Link>, number: u64) -> Self {
+        Self { link, number }
+    }
+
+    /// The version of a record that was written at `revision`.
+    pub(super) fn version(&self, revision: i64) -> Version {
+        Version(format!("{}/{revision}", self.number).into())
+    }
+
+    /// The revision of a version; `None` if the version comes from another session.
+    pub(super) fn revision(&self, version: &Version) -> Option<i64> {
+        let (number, revision) = version.0.split_once('/')?;
+        if number.parse() != Ok(self.number) {
+            return None;
+        }
+        revision.parse().ok()
+    }
+
+    /// The record in a response of this session.
+    pub(super) fn stored(&self, kv: KeyValue) -> Stored {
+        Stored::new(kv.value, self.version(kv.mod_revision))
+    }
+}

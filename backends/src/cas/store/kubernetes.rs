@@ -1,0 +1,145 @@
+//! The backend `kubernetes`: records in the Leases (`coordination.k8s.io/v1`) of the policy's namespace, without any other server.
+//!
+//! * **One Lease a record** ([`lease`]). Each write carries the `uid` and the `resourceVersion` that were read.
+//! * **No Lease is shared with another program.** Its `renewTime` does not change while a pulse extends the hold, so client-go's leader
+//!   election would take it.
+//! * **The API server serves the whole cluster**, so attempts have a [`budget`].
+
+use std::{sync::Arc, time::Duration};
+
+use pawl_lock::{
+    BackendError,
+    backend::{Finding, Profile},
+    record::Version,
+};
+use serde_json::{Value, json};
+
+use super::{Name, Page, Put, Store, Stored, Written};
+use crate::{
+    cas::{Recorded, cache::Cache, floor::KnownFloor, server_clock::ServerClock},
+    connection::link::Link,
+};
+pub use budget::Budget;
+pub use config::{ApiAccess, KubernetesConfig};
+use errors::Operation;
+use lease::Leases;
+
+mod budget;
+mod check;
+mod config;
+mod errors;
+mod lease;
+mod server;
+mod watch;
+
+/// A backend on the Leases of one namespace.
+pub type Kubernetes = Recorded<KubernetesStore>;
+
+/// The records of one scope in a namespace.
+pub struct KubernetesStore {
+    config: KubernetesConfig,
+    leases: Leases,
+    link: Link<ApiAccess>,
+    floor: KnownFloor,
+    server_clock: ServerClock,
+    rights: check::Rights,
+}
+
+impl Kubernetes {
+    /// A backend that connects at its first call.
+    pub fn open(config: KubernetesConfig) -> Self {
+        let clock = config.clock.clone();
+        let store = KubernetesStore {
+            leases: Leases::new(config.scope.clone(), &config.policy),
+            link: Link::to(config.access.clone(), Arc::default()),
+            floor: KnownFloor::new(clock.clone()),
+            server_clock: ServerClock::new(clock.clone()),
+            rights: check::Rights::default(),
+            config,
+        };
+        Self::new(store, clock)
+    }
+}
+
+impl KubernetesStore {
+    fn path(&self, name: &Name) -> String {
+        format!("/{}", self.leases.name(name))
+    }
+}
+
+impl Store for KubernetesStore {
+    const PROFILE: Profile = Profile::KUBERNETES;
+    const MAX_CALLS: usize = 32;
+
+    async fn admit(&self) -> Result<(), BackendError> {
+        self.config.budget.admit(&self.config.clock).await
+    }
+
+    fn removal(&self, name: &Name) -> String {
+        format!(
+            "kubectl delete lease -n {} {}",
+            self.config.namespace,
+            self.leases.name(name)
+        )
+    }
+
+    async fn read(&self, name: &Name) -> Result<Option<Stored>, BackendError> {
+        let lease = self.send(Operation::Get, &self.path(name), None).await?;
+        Ok(lease.map(lease::stored))
+    }
+
+    async fn write(&self, put: Put<'_>) -> Result<Written, BackendError> {
+        let (operation, path) = match put.version {
+            None => (Operation::Create, String::new()),
+            Some(_) => (Operation::Update, self.path(put.name)),
+        };
+        let object = self.leases.object(&put, self.wall());
+        let written = self.send(operation, &path, Some(object)).await?;
+        Ok(written.map_or(Written::Changed, |lease| {
+            Written::Done(lease::stored(lease).version)
+        }))
+    }
+
+    async fn floor(&self) -> Result<u64, BackendError> {
+        self.floor.get(self).await
+    }
+
+    fn wall(&self) -> i64 {
+        self.server_clock.unix_millis()
+    }
+
+    async fn watch(&self, cache: &Cache) {
+        self.keep_watching(cache).await;
+    }
+
+    async fn list(&self, from: Option<String>) -> Result<Page, BackendError> {
+        self.admit().await?;
+        Ok(self.page(&self.leases.selector(), from).await?.0)
+    }
+
+    async fn delete(&self, records: Vec<(Name, Version)>, floor: u64) -> Result<(), BackendError> {
+        if self.floor.raise(self, floor).await? {
+            for (name, version) in records {
+                self.admit().await?;
+                let options = json!({"preconditions": lease::preconditions(&version)});
+                self.send::<Value>(Operation::Delete, &self.path(&name), Some(options))
+                    .await?;
+            }
+        }
+        Ok(())
+    }
+
+    fn unused_after(&self) -> Duration {
+        self.config.unused_after
+    }
+
+    fn disconnect(&self) {
+        self.link.disconnect();
+    }
+
+    async fn check(&self) -> Result<Vec<Finding>, BackendError> {
+        let mut findings = self.findings().await?;
+        findings.extend(self.server_clock.finding());
+        Ok(findings)
+    }
+}

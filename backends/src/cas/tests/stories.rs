@@ -1,0 +1,371 @@
+//! Orders of events that random worlds reach too rarely.
+
+use pawl_lock::{
+    Backend as _, BackendToken, Deadline, HoldId,
+    backend::{
+        Acquired, Attempt, BackendEvent, Events, NewMark, Place, ReleaseRequest, RenewRequest,
+        Renewed,
+    },
+    record::{Form as _, Record},
+};
+
+use super::{costs::calm, world::Wire, *};
+use crate::cas::{
+    Recorded,
+    store::{Name, PACE, Store as _},
+};
+
+#[derive(Default)]
+struct Heard(Mutex<Vec<BackendEvent>>);
+
+impl Events for Heard {
+    fn notify(&self, event: BackendEvent) {
+        self.0.lock().push(event);
+    }
+}
+
+fn backends<const N: usize>() -> [Arc<Recorded<Wire>>; N] {
+    let world = calm(PACE);
+    std::array::from_fn(|number| {
+        let (world, process) = (Arc::clone(&world), Process::new(&world, number + 1));
+        let clock = process.clock();
+        Arc::new(Recorded::new(Wire { world, process }, clock))
+    })
+}
+
+/// Runs the background work until the result is dropped.
+fn run(backend: &Arc<Recorded<Wire>>, heard: Arc<Heard>) -> JoinSet<()> {
+    JoinSet::from_iter([Arc::clone(backend).run(heard)])
+}
+
+pub(super) fn waiter(ttl: Duration, keep: Duration) -> Attempt {
+    Attempt {
+        key: Key::try_new("a").unwrap(),
+        hold: HoldId::from_bits(rand::random()),
+        mode: Mode::Exclusive,
+        ttl: Ttl::try_new(ttl).unwrap(),
+        order: Order::Fifo,
+        place: Some(Place {
+            age: Duration::ZERO,
+            keep,
+            request: 0,
+        }),
+        lock_delay: Duration::ZERO,
+        owner: Owner::try_new("app").unwrap(),
+        may_idle: false,
+    }
+}
+
+fn short() -> Attempt {
+    waiter(millis(1_000), Duration::from_mins(4))
+}
+
+fn renewal_of(request: &Attempt) -> RenewRequest {
+    RenewRequest {
+        key: request.key.clone(),
+        hold: request.hold,
+        mode: request.mode,
+        ttl: request.ttl,
+        owner: request.owner.clone(),
+        token: BackendToken::MAX,
+        is_token_wanted: false,
+        is_confirming: false,
+    }
+}
+
+impl Recorded<Wire> {
+    async fn gets(&self, request: &Attempt) -> bool {
+        matches!(self.acquire(request).await.unwrap(), Acquired::Granted(_))
+    }
+
+    async fn time_to_get(&self, request: &Attempt) -> Duration {
+        let start = Instant::now();
+        while !self.gets(request).await && start.elapsed() < Duration::from_mins(1) {
+            sleep(millis(100)).await;
+        }
+        start.elapsed()
+    }
+
+    async fn extend(&self, request: &Attempt) {
+        self.renew_hold(request, false).await;
+    }
+
+    /// Renews a hold, and asserts that it was still held.
+    async fn renew_hold(&self, request: &Attempt, is_confirming: bool) {
+        let request = RenewRequest {
+            is_confirming,
+            ..renewal_of(request)
+        };
+        let renewed = self.renew(&request).await.unwrap();
+        assert_ne!(renewed, Renewed::NotOwner);
+    }
+
+    /// Renews a hold for three ttls, so that only its heartbeat keeps it alive. Returns the expiry
+    /// that the last renewal promised.
+    async fn hold_for_a_while(&self, request: &Attempt) -> Instant {
+        let ttl = request.ttl.as_duration();
+        let mut renewed_at = Instant::now();
+        for _ in 0..9 {
+            sleep(ttl / 3).await;
+            renewed_at = Instant::now();
+            self.extend(request).await;
+        }
+        renewed_at + Deadline::validity(request.ttl)
+    }
+
+    async fn record_of(&self, key: &Key) -> Option<Record> {
+        let stored = self.store.read(&Name::Lock(key.clone())).await.unwrap()?;
+        Some(Record::parse(&stored.value).unwrap())
+    }
+
+    async fn let_go(&self, request: &Attempt) {
+        let Attempt {
+            key, hold, mode, ..
+        } = request.clone();
+        self.release(&ReleaseRequest {
+            rest: Duration::ZERO,
+            key,
+            hold,
+            mode,
+            token: BackendToken::MAX,
+            next: None,
+        })
+        .await
+        .unwrap();
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_late_event_grants_nothing_that_has_expired() {
+    let [a, b] = backends();
+    let (first, waiting, heard) = (short(), short(), Arc::<Heard>::default());
+    let name = Name::Lock(first.key.clone());
+    assert!(a.gets(&first).await && !b.gets(&waiting).await);
+    a.let_go(&first).await;
+    let given = a.store.read(&name).await.unwrap();
+    a.time_to_get(&short()).await;
+    assert!(!b.gets(&waiting).await);
+    let _running = run(&b, Arc::clone(&heard));
+    b.cache.forget();
+    b.cache.changed(&name, given, b.store.wall());
+    let events = heard.0.lock();
+    assert!(
+        !events
+            .iter()
+            .any(|event| matches!(event, BackendEvent::Granted { .. })),
+        "{events:?}"
+    );
+}
+
+#[tokio::test(start_paused = true)]
+async fn each_dead_waiter_delays_the_others_for_a_ttl() {
+    let [a, dead] = backends();
+    let first = short();
+    assert!(a.gets(&first).await);
+    for _ in 0..3 {
+        assert!(!dead.gets(&short()).await);
+    }
+    a.let_go(&first).await;
+    assert!(a.time_to_get(&short()).await < millis(4_000));
+}
+
+/// The pulse goes on, because another hold is renewed.
+#[tokio::test(start_paused = true)]
+async fn a_hold_whose_release_is_lost_ends_after_its_ttl_and_its_lock_delay() {
+    let [a, b] = backends();
+    let _running = run(&a, Arc::default());
+    let delayed = || Attempt {
+        lock_delay: millis(5_000),
+        ..short()
+    };
+    let (lost, kept) = (
+        delayed(),
+        Attempt {
+            key: Key::try_new("b").unwrap(),
+            ..short()
+        },
+    );
+    assert!(a.gets(&lost).await && a.gets(&kept).await);
+    a.extend(&lost).await;
+    a.store.process.cut_off(millis(50));
+    timeout(millis(100), a.let_go(&lost)).await.unwrap_err();
+    let _renewing: JoinSet<()> = JoinSet::from_iter([async move {
+        loop {
+            a.extend(&kept).await;
+            sleep(millis(300)).await;
+        }
+    }]);
+    let waited = b.time_to_get(&delayed()).await;
+    assert!(
+        (millis(5_800)..millis(7_000)).contains(&waited),
+        "{waited:?}"
+    );
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_attempt_without_an_answer_is_forgotten() {
+    let [a] = backends();
+    a.store.process.cut_off(millis(50));
+    timeout(millis(100), a.gets(&short())).await.unwrap_err();
+    sleep(Duration::from_mins(5)).await;
+    assert_eq!(a.cache.overdue().len(), 1);
+    let _running = run(&a, Arc::default());
+    sleep(millis(1_000)).await;
+    assert_eq!(a.cache.overdue(), []);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_record_stays_for_as_long_as_its_mark_and_the_next_job_sweeps_it() {
+    let [a, b] = backends();
+    let (run, keep) = (short(), Duration::from_hours(24));
+    let name = Name::Lock(run.key.clone());
+    assert!(a.gets(&run).await);
+    let (hold, token) = (run.hold, pawl_lock::FencingToken::MIN);
+    a.mark(&run.key, Some(NewMark { hold, token, keep }))
+        .await
+        .unwrap();
+    a.let_go(&run).await;
+    let running = self::run(&a, Arc::default());
+    sleep(Duration::from_hours(23)).await;
+    assert!(a.mark(&run.key, None).await.unwrap().is_some());
+    drop(running);
+
+    sleep(Duration::from_hours(2)).await;
+    let _running = self::run(&b, Arc::default());
+    sleep(millis(1_000)).await;
+    assert!(b.store.read(&name).await.unwrap().is_some());
+    b.mark(&Key::try_new("next").unwrap(), None).await.unwrap();
+    sleep(millis(1_000)).await;
+    assert!(b.store.read(&name).await.unwrap().is_none());
+}
+
+const DAY_MS: i64 = 24 * 3_600 * 1_000;
+
+#[tokio::test(start_paused = true)]
+async fn a_confirming_renewal_attaches_no_claim_to_a_silent_heartbeat() {
+    let [a] = backends();
+    let earlier = short();
+    assert!(a.gets(&earlier).await);
+    a.extend(&earlier).await;
+    a.let_go(&earlier).await;
+    sleep(Duration::from_hours(1)).await;
+
+    let hold = short();
+    assert!(a.gets(&hold).await);
+    a.renew_hold(&hold, true).await;
+
+    let record = a.record_of(&hold.key).await.unwrap();
+    assert_eq!(record.claim(hold.hold).unwrap().pulse, None);
+}
+
+/// The holder dies right after a beat, and its heartbeat is deleted.
+#[tokio::test(start_paused = true)]
+async fn a_missing_heartbeat_frees_a_key_after_one_ttl() {
+    for has_seen_heartbeat in [false, true] {
+        let [a, b] = backends();
+        let hold = short();
+        assert!(a.gets(&hold).await);
+        a.extend(&hold).await;
+        if has_seen_heartbeat {
+            b.inspect(&hold.key).await.unwrap();
+        }
+        let expiry = a.hold_for_a_while(&hold).await;
+
+        a.store.world.delete_heartbeats();
+        let waited = b.time_to_get(&short()).await;
+
+        assert!(Instant::now() >= expiry, "granted after {waited:?}");
+        assert!(waited < millis(1_500), "granted after {waited:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_hold_survives_the_deletion_of_its_heartbeat() {
+    let [a, b] = backends();
+    let hold = short();
+    assert!(a.gets(&hold).await);
+    a.hold_for_a_while(&hold).await;
+
+    a.store.world.delete_heartbeats();
+
+    assert!(!b.gets(&short()).await);
+    a.hold_for_a_while(&hold).await;
+    assert!(!b.gets(&short()).await);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_sweeper_whose_clock_is_ahead_does_not_stop_the_others() {
+    let [ahead, b] = backends();
+    ahead.store.process.set_wall_clock(400 * DAY_MS);
+    let sweeping = run(&ahead, Arc::default());
+    sleep(Duration::from_hours(1)).await;
+    drop(sweeping);
+
+    let hold = short();
+    assert!(b.gets(&hold).await);
+    b.let_go(&hold).await;
+    let _sweeping = run(&b, Arc::default());
+    sleep(Duration::from_hours(3)).await;
+
+    assert_eq!(b.record_of(&hold.key).await, None);
+}
+
+/// Watch events are ordered by revision. If it fell, a late event from before the deletion could
+/// pass for a new grant.
+#[tokio::test(start_paused = true)]
+async fn revisions_increase_across_a_deletion_whatever_the_clocks_say() {
+    let [a, behind] = backends();
+    behind.store.process.set_wall_clock(-DAY_MS);
+    let key = short().key;
+    for _ in 0..100 {
+        a.remove(&key, short().hold).await.unwrap();
+    }
+    let deleted = a.record_of(&key).await.unwrap();
+    let _sweeping = run(&a, Arc::default());
+    sleep(Duration::from_hours(3)).await;
+    assert_eq!(a.record_of(&key).await, None);
+
+    assert!(behind.gets(&short()).await);
+
+    assert!(a.record_of(&key).await.unwrap().revision > deleted.revision);
+}
+
+/// Kubernetes reuses the `resourceVersion` of a Lease after a restore.
+#[tokio::test(start_paused = true)]
+async fn no_cached_version_survives_an_idle_disconnect() {
+    let [a] = backends();
+    let hold = short();
+    assert!(a.gets(&hold).await);
+    a.let_go(&hold).await;
+    assert!(a.cache.latest(&hold.key).is_some());
+
+    while !a.disconnect() {
+        let _ = timeout(millis(1_000), a.cache.next_watch()).await;
+    }
+
+    assert!(a.cache.latest(&hold.key).is_none());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_second_handover_after_a_restore_does_not_revive_the_first_grant() {
+    let [a, b] = backends();
+    let first = short();
+    let waiting = short();
+    assert!(a.gets(&first).await && !b.gets(&waiting).await);
+    let handover = async {
+        a.let_go(&first).await;
+        b.acquire(&waiting).await.unwrap()
+    };
+    let ((), granted) = tokio::join!(a.store.world.restore(millis(200)), handover);
+    let Acquired::Granted(granted) = granted else {
+        panic!("{granted:?}");
+    };
+
+    a.let_go(&first).await;
+
+    let renewal = RenewRequest {
+        token: granted.token,
+        ..renewal_of(&waiting)
+    };
+    assert_eq!(b.renew(&renewal).await.unwrap(), Renewed::NotOwner);
+}

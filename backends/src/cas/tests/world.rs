@@ -1,0 +1,363 @@
+//! The simulated store, its network, and processes with clocks of their own.
+
+use std::{
+    cell::RefCell,
+    collections::{BTreeMap, hash_map::DefaultHasher},
+    hash::{Hash as _, Hasher as _},
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
+};
+
+use parking_lot::Mutex;
+use pawl_kit::clock::Clock;
+use pawl_lock::{Instant as Boot, Key, record::Version};
+use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
+use tokio::{
+    sync::broadcast,
+    task::JoinSet,
+    time::{Instant, sleep},
+};
+
+use crate::cas::store::{Name, Stored, Written};
+pub(super) use wire::Wire;
+
+mod wire;
+
+/// The longest time that a message is under way, in milliseconds.
+const LATEST: u64 = 2_500;
+/// The end of a lock record that a newer version of the sidecar has written.
+const NEWER: &[u8] = br#","newer":true}"#;
+
+/// How the store numbers versions.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Versions {
+    /// By one number for all records, as etcd does.
+    Global,
+    /// By one for each record. It starts again after a deletion, so each write also compares the number of deletions.
+    Own,
+    /// By a hash of the content, as the `ETag`s of S3.
+    Content,
+}
+
+/// The safeguard that is missing.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Flaw {
+    None,
+    /// A claim's age is that of its writer's wall clock.
+    TrustsWallClocks,
+    /// Writes of locks do not compare the version.
+    WritesAnyVersion,
+    /// A deletion does not raise the floor of tokens.
+    ForgetsFloor,
+    /// A claim counts as unchanged since before it was seen.
+    CountsFromBefore,
+    /// A record is deleted although it was written since the sweep read it.
+    DeletesAnyVersion,
+    /// A pulse is stopped before its ttl has passed.
+    StopsEarly,
+    /// A pulse is stopped although it has beaten since it was read.
+    StopsAnyVersion,
+    /// A record is written without the fields of a newer version.
+    DropsFields,
+}
+
+impl Flaw {
+    /// Each flaw, and a world in which it shows.
+    pub(super) const ALL: [(Self, u64); 8] = [
+        (Self::TrustsWallClocks, 1),
+        (Self::WritesAnyVersion, 1),
+        (Self::ForgetsFloor, 1),
+        (Self::CountsFromBefore, 18),
+        (Self::DeletesAnyVersion, 19),
+        (Self::StopsEarly, 18),
+        (Self::StopsAnyVersion, 7),
+        (Self::DropsFields, 1),
+    ];
+}
+
+thread_local! {
+    static DICE: RefCell<StdRng> = RefCell::new(StdRng::seed_from_u64(0));
+}
+
+/// Begins the random numbers of this thread anew.
+pub(super) fn seed(seed: u64) {
+    DICE.with(|dice| *dice.borrow_mut() = StdRng::seed_from_u64(seed));
+}
+
+pub(super) fn random() -> u64 {
+    DICE.with(|dice| dice.borrow_mut().random())
+}
+
+pub(super) fn chance(percent: u64) -> bool {
+    random() % 100 < percent
+}
+
+pub(super) fn between(from: u64, to: u64) -> u64 {
+    from + random() % (to - from + 1)
+}
+
+pub(super) const fn millis(millis: u64) -> Duration {
+    Duration::from_millis(millis)
+}
+
+pub(super) struct World {
+    start: Instant,
+    versions: Versions,
+    pub(super) flaw: Flaw,
+    /// Whether messages are lost, late or repeated.
+    pub(super) is_faulty: AtomicBool,
+    /// Whether every second message is slow.
+    is_slow: bool,
+    pub(super) pace: Mutex<Duration>,
+    /// Whether a write lost the field of a newer version.
+    pub(super) has_lost_field: AtomicBool,
+    state: Mutex<State>,
+    changes: broadcast::Sender<Name>,
+    /// Messages under way: they arrive also when their sender has given up.
+    messages: Mutex<JoinSet<()>>,
+}
+
+#[derive(Default)]
+struct State {
+    writes: u64,
+    /// The bytes of all writes, also of refused ones.
+    bytes: usize,
+    deletions: u64,
+    floor: u64,
+    /// The value and the version of each record.
+    records: BTreeMap<Name, (Vec<u8>, u64)>,
+}
+
+/// A process: its clocks, and whether it runs.
+pub(super) struct Process {
+    pub(super) number: usize,
+    start: Instant,
+    base: u64,
+    /// How fast its boot clock runs, in thousandths of a percent. Two differ by 1 % at most.
+    rate: u64,
+    /// How wrong its wall clock is, in milliseconds.
+    skew: Mutex<i64>,
+    frozen_until: Mutex<Instant>,
+    pub(super) is_dead: AtomicBool,
+    /// Until when none of its messages arrives.
+    cut_until: Mutex<Instant>,
+}
+
+impl World {
+    pub(super) fn new(versions: Versions, flaw: Flaw, is_slow: bool) -> Arc<Self> {
+        Arc::new(Self {
+            start: Instant::now(),
+            versions,
+            flaw,
+            is_faulty: AtomicBool::new(false),
+            is_slow,
+            pace: Mutex::default(),
+            has_lost_field: AtomicBool::new(false),
+            state: Mutex::default(),
+            changes: broadcast::channel(100_000).0,
+            messages: Mutex::default(),
+        })
+    }
+
+    fn get(&self, name: &Name) -> Option<Stored> {
+        let state = self.state.lock();
+        let (value, version) = state.records.get(name)?.clone();
+        let version = match self.versions {
+            Versions::Own => {
+                format!("{}/{version}", state.deletions)
+            }
+            _ => version.to_string(),
+        };
+        Some(Stored {
+            value,
+            version: Version(version.into()),
+            age: Duration::ZERO,
+        })
+    }
+
+    /// The writes that took effect, and the bytes that the store has received.
+    pub(super) fn load(&self) -> (u64, usize) {
+        let state = self.state.lock();
+        (state.writes, state.bytes)
+    }
+
+    /// Makes a backup, and restores it after a while. As on the real servers, no version gets another content.
+    pub(super) async fn restore(&self, after: Duration) {
+        let backup = {
+            let state = self.state.lock();
+            (state.records.clone(), state.floor)
+        };
+        sleep(after).await;
+        let mut state = self.state.lock();
+        (state.records, state.floor) = backup;
+        state.deletions += 1;
+    }
+
+    /// Deletes all heartbeat records, as a lifecycle rule or an administrator might.
+    pub(super) fn delete_heartbeats(&self) {
+        let mut state = self.state.lock();
+        state
+            .records
+            .retain(|name, _| !matches!(name, Name::Pulse(_)));
+        state.deletions += 1;
+    }
+
+    /// The record of a key, for messages.
+    pub(super) fn show(&self, key: &Key) -> String {
+        let stored = self.get(&Name::Lock(key.clone()));
+        stored.map_or_else(String::new, |stored| {
+            String::from_utf8_lossy(&stored.value).into_owned()
+        })
+    }
+
+    /// Writes or deletes a record if it has this version.
+    fn apply(
+        &self,
+        name: &Name,
+        value: Option<Vec<u8>>,
+        version: Option<&Version>,
+        floor: u64,
+    ) -> Written {
+        let current = self.get(name);
+        let is_any = match self.flaw {
+            Flaw::WritesAnyVersion => matches!(name, Name::Lock(_)),
+            Flaw::DeletesAnyVersion => value.is_none(),
+            Flaw::StopsAnyVersion => value.as_ref().is_some_and(|value| {
+                String::from_utf8_lossy(value).contains(r#""isStopped":true"#)
+            }),
+            _ => false,
+        };
+        let is_same = current.as_ref().map(|stored| &stored.version) == version;
+        let mut state = self.state.lock();
+        state.bytes += value.as_ref().map_or(0, Vec::len);
+        if !(is_same || is_any) || state.floor != floor {
+            return if chance(50) {
+                Written::Found(current)
+            } else {
+                Written::Changed
+            };
+        }
+        if let (Some(old), Some(new), Flaw::None | Flaw::DropsFields) =
+            (&current, &value, self.flaw)
+        {
+            let is_lost = old.value.ends_with(NEWER) && !new.ends_with(NEWER);
+            self.has_lost_field.fetch_or(is_lost, Ordering::Relaxed);
+        }
+        state.writes += 1;
+        state.deletions += u64::from(value.is_none());
+        let own = || {
+            let version = current.as_ref().map(|stored| &stored.version.0);
+            let number =
+                version.and_then(|version| version.rsplit('/').next()?.parse::<u64>().ok());
+            number.map_or(0, |number| number + 1)
+        };
+        let number = match self.versions {
+            Versions::Global => state.writes,
+            Versions::Own => own(),
+            Versions::Content => {
+                let mut hasher = DefaultHasher::new();
+                value.hash(&mut hasher);
+                hasher.finish()
+            }
+        };
+        match value {
+            Some(value) => state.records.insert(name.clone(), (value, number)),
+            None => state.records.remove(name),
+        };
+        drop(state);
+        let _ = self.changes.send(name.clone());
+        let written = self.get(name);
+        let deleted = || Version("".into());
+        Written::Done(written.map_or_else(deleted, |stored| stored.version))
+    }
+
+    fn is_faulty(&self) -> bool {
+        self.is_faulty.load(Ordering::Relaxed)
+    }
+
+    /// How long a message takes.
+    fn delay(&self) -> Duration {
+        let quick = Duration::from_micros(between(500, 5_000));
+        if !self.is_faulty() {
+            return quick;
+        }
+        if self.is_slow {
+            return if chance(50) {
+                quick
+            } else {
+                millis(between(20, 450))
+            };
+        }
+        match between(0, 99) {
+            0..80 => quick,
+            80..95 => millis(between(5, 300)),
+            _ => millis(between(300, LATEST)),
+        }
+    }
+}
+
+impl Process {
+    pub(super) fn new(world: &World, number: usize) -> Arc<Self> {
+        Arc::new(Self {
+            number,
+            start: world.start,
+            base: between(1, 1_000_000) * 1_000_000_000,
+            rate: between(99_500, 100_500),
+            skew: Mutex::default(),
+            frozen_until: Mutex::new(Instant::now()),
+            is_dead: AtomicBool::new(false),
+            cut_until: Mutex::new(Instant::now()),
+        })
+    }
+
+    pub(super) fn now(&self) -> Boot {
+        let passed = u64::try_from(self.start.elapsed().as_nanos()).unwrap();
+        Boot::from_nanos(self.base + passed / 100_000 * self.rate)
+    }
+
+    /// The true time of an instant of its clock.
+    pub(super) fn truth(&self, at: Boot) -> Instant {
+        let passed = at.as_nanos().saturating_sub(self.base) / self.rate * 100_000;
+        self.start + Duration::from_nanos(passed)
+    }
+
+    pub(super) fn clock(self: &Arc<Self>) -> Clock {
+        let process = Arc::clone(self);
+        Clock::simulated(move || process.now())
+    }
+
+    /// Sets its wall clock `skew_ms` ahead of the true time.
+    pub(super) fn set_wall_clock(&self, skew_ms: i64) {
+        *self.skew.lock() = skew_ms;
+    }
+
+    pub(super) fn freeze(&self, time: Duration) {
+        let mut until = self.frozen_until.lock();
+        *until = (*until).max(Instant::now() + time);
+    }
+
+    pub(super) fn cut_off(&self, time: Duration) {
+        *self.cut_until.lock() = Instant::now() + time;
+    }
+
+    fn is_cut(&self) -> bool {
+        *self.cut_until.lock() > Instant::now()
+    }
+
+    /// Waits while the process does not run.
+    pub(super) async fn thaw(&self) {
+        loop {
+            if self.is_dead.load(Ordering::Relaxed) {
+                std::future::pending::<()>().await;
+            }
+            let until = *self.frozen_until.lock();
+            if until <= Instant::now() {
+                return;
+            }
+            tokio::time::sleep_until(until).await;
+        }
+    }
+}

@@ -1,0 +1,176 @@
+//! The messages between a process and the simulated store.
+
+use pawl_lock::{BackendError, backend::Profile};
+use serde_json::Value;
+use tokio::sync::oneshot;
+
+use super::*;
+use crate::cas::{
+    cache::Cache,
+    store::{Page, Put, Store},
+};
+
+/// The connection of a process to the store.
+pub(crate) struct Wire {
+    pub(in crate::cas::tests) world: Arc<World>,
+    pub(in crate::cas::tests) process: Arc<Process>,
+}
+
+impl Wire {
+    async fn send(
+        &self,
+        name: &Name,
+        value: Option<Vec<u8>>,
+        version: Option<&Version>,
+        floor: u64,
+    ) -> Written {
+        self.process.thaw().await;
+        let world = &self.world;
+        let (answer, answered) = oneshot::channel();
+        let mut answer = Some(answer);
+        let copies = if world.is_faulty() && chance(5) { 2 } else { 1 };
+        for copy in 0..copies {
+            if (world.is_faulty() && chance(2)) || self.process.is_cut() {
+                continue;
+            }
+            let (world, name) = (Arc::clone(world), name.clone());
+            let (value, version) = (value.clone(), version.cloned());
+            let after = if copy == 0 {
+                world.delay()
+            } else {
+                millis(between(0, LATEST))
+            };
+            let answer = answer.take();
+            let mut messages = self.world.messages.lock();
+            while messages.try_join_next().is_some() {}
+            messages.spawn(async move {
+                sleep(after).await;
+                let written = world.apply(&name, value, version.as_ref(), floor);
+                sleep(world.delay()).await;
+                if let Some(answer) = answer.filter(|_| !(world.is_faulty() && chance(3))) {
+                    let _ = answer.send(written);
+                }
+            });
+        }
+        drop(answer);
+        let Ok(written) = answered.await else {
+            return std::future::pending().await;
+        };
+        self.process.thaw().await;
+        written
+    }
+}
+
+impl Store for Wire {
+    const PROFILE: Profile = Profile::ETCD;
+
+    fn pace(&self) -> Duration {
+        *self.world.pace.lock()
+    }
+
+    fn removal(&self, _: &Name) -> String {
+        String::new()
+    }
+
+    async fn read(&self, name: &Name) -> Result<Option<Stored>, BackendError> {
+        self.process.thaw().await;
+        let world = &self.world;
+        sleep(world.delay()).await;
+        let mut stored = world.get(name);
+        sleep(world.delay()).await;
+        if (world.is_faulty() && chance(3)) || self.process.is_cut() {
+            std::future::pending::<()>().await;
+        }
+        self.process.thaw().await;
+        if let Some(stored) = &mut stored {
+            match world.flaw {
+                Flaw::CountsFromBefore => stored.age = millis(400),
+                Flaw::StopsEarly if matches!(name, Name::Pulse(_)) => stored.age = millis(900),
+                Flaw::TrustsWallClocks => {
+                    let json: Value = serde_json::from_slice(&stored.value).unwrap();
+                    let written = json["writtenMs"].as_i64().unwrap_or_default();
+                    let age = u64::try_from(self.wall() - written).unwrap_or_default();
+                    stored.age = millis(age);
+                }
+                _ => {}
+            }
+        }
+        Ok(stored)
+    }
+
+    async fn write(&self, put: Put<'_>) -> Result<Written, BackendError> {
+        let mut value = put.value;
+        // The first process has the newer version.
+        if self.process.number == 0 && put.lock.is_some() && !value.ends_with(NEWER) {
+            value.pop();
+            value.extend(NEWER);
+        } else if self.world.flaw == Flaw::DropsFields
+            && let Some(known) = value.strip_suffix(NEWER)
+        {
+            value = [known, b"}"].concat();
+        }
+        Ok(self
+            .send(put.name, Some(value), put.version, put.floor)
+            .await)
+    }
+
+    async fn floor(&self) -> Result<u64, BackendError> {
+        Ok(self.world.state.lock().floor)
+    }
+
+    fn wall(&self) -> i64 {
+        let passed = i64::try_from(self.process.start.elapsed().as_millis()).unwrap();
+        1_700_000_000_000 + passed + *self.process.skew.lock()
+    }
+
+    async fn watch(&self, cache: &Cache) {
+        let mut changes = self.world.changes.subscribe();
+        let mut earlier = BTreeMap::new();
+        while let Ok(name) = changes.recv().await {
+            let lost = if self.world.is_slow { 70 } else { 10 };
+            if self.process.is_cut() || (self.world.is_faulty() && chance(lost)) {
+                continue;
+            }
+            sleep(Duration::from_micros(between(200, 2_000))).await;
+            self.process.thaw().await;
+            // A member that lags behind reports an old state.
+            let stored = self.world.get(&name);
+            let old = earlier.insert(name.clone(), stored.clone());
+            let old = old.filter(|_| self.world.is_faulty() && chance(5));
+            cache.changed(&name, old.unwrap_or(stored), self.wall());
+        }
+    }
+
+    fn unused_after(&self) -> Duration {
+        // Worlds with a pace count writes, which so many sweeps would add to.
+        if self.pace().is_zero() {
+            millis(600)
+        } else {
+            Duration::from_hours(1)
+        }
+    }
+
+    async fn list(&self, _: Option<String>) -> Result<Page, BackendError> {
+        let names: Vec<Name> = self.world.state.lock().records.keys().cloned().collect();
+        let records = names.into_iter().filter_map(|name| {
+            let stored = self.world.get(&name)?;
+            Some((name, stored))
+        });
+        Ok(Page {
+            records: records.collect(),
+            next: None,
+        })
+    }
+
+    async fn delete(&self, records: Vec<(Name, Version)>, floor: u64) -> Result<(), BackendError> {
+        if self.world.flaw != Flaw::ForgetsFloor {
+            let mut state = self.world.state.lock();
+            state.floor = state.floor.max(floor);
+        }
+        let floor = self.world.state.lock().floor;
+        for (name, version) in records {
+            self.send(&name, None, Some(&version), floor).await;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,101 @@
+//! Connects to one server, and runs the connection.
+
+use std::{future::poll_fn, sync::Arc};
+
+use tokio::{
+    io::{AsyncRead, AsyncWrite},
+    task::JoinSet,
+};
+use tokio_postgres::{AsyncMessage, Client, Connection, NoTls};
+use tokio_postgres_rustls::MakeRustlsConnect;
+
+use super::{
+    common::Common,
+    endpoint::{Server, tcp_silence},
+    errors::Failure,
+    key::read_key,
+};
+use crate::{hint, sink::EventSink};
+
+/// A connection whose user is authenticated.
+pub(super) struct Connected {
+    pub(super) client: Client,
+    /// The task that reads and writes it until it ends.
+    pub(super) driver: JoinSet<()>,
+}
+
+pub(super) async fn connect(common: &Common, server: &Server) -> Result<Connected, Failure> {
+    let (config, events) = (&common.config, Arc::clone(&common.events));
+    let credentials = (config.credentials)().map_err(Failure::Credentials)?;
+    let (has_tls, ttl) = (config.tls.is_some(), common.shortest_ttl());
+    let mut options = config
+        .endpoint
+        .driver(server, &config.identity, has_tls, ttl);
+    let user = credentials.username.as_deref().or(config.endpoint.user());
+    options.user(user.ok_or(Failure::NoUser)?);
+    if let Some(password) = credentials.password {
+        options.password(password);
+    }
+    let mut driver = JoinSet::new();
+    let client = match &config.tls {
+        None => {
+            let (client, connection) = options.connect(NoTls).await?;
+            driver.spawn(drive(connection, events));
+            client
+        }
+        Some(tls) => {
+            let tls = tls().map_err(Failure::TlsFiles)?;
+            let (client, connection) = options.connect(MakeRustlsConnect::new(tls)).await?;
+            driver.spawn(drive(connection, events));
+            client
+        }
+    };
+    Ok(Connected { client, driver })
+}
+
+/// Reads and writes a connection until it ends, and forwards the server's notifications.
+async fn drive<S, T>(mut connection: Connection<S, T>, events: Arc<EventSink>)
+where
+    S: AsyncRead + AsyncWrite + Unpin,
+    T: AsyncRead + AsyncWrite + Unpin,
+{
+    while let Some(message) = poll_fn(|context| connection.poll_message(context)).await {
+        match message {
+            Ok(AsyncMessage::Notification(notification)) => {
+                if let Some(event) = hint::parse(notification.payload().as_bytes(), read_key) {
+                    events.send(event);
+                }
+            }
+            Ok(_) => {}
+            Err(error) => {
+                let error = Failure::Server(error);
+                return tracing::warn!(%error, "the connection to postgres ended");
+            }
+        }
+    }
+}
+
+/// The settings of a session. They must not be sent to a pooler, which would pass them on to other clients.
+pub(super) fn settings(server_version: i64, common: &Common) -> String {
+    let silent_ms = tcp_silence(common.shortest_ttl()).as_millis();
+    let max_ttl = common.max_ttl_ms();
+    let idle = (silent_ms / 1000).saturating_sub(2).max(1);
+    let mut sql = format!(
+        "SET search_path = pg_catalog, pg_temp; \
+         SET default_transaction_isolation = 'read committed'; \
+         SET statement_timeout = '10s'; \
+         SET lock_timeout = '2s'; \
+         SET idle_in_transaction_session_timeout = '10s'; \
+         SET jit = off; \
+         SET pawl.max_ttl = {max_ttl}; \
+         SET tcp_user_timeout = {silent_ms}; \
+         SET tcp_keepalives_idle = {idle}; \
+         SET tcp_keepalives_interval = 1; \
+         SET tcp_keepalives_count = 3;"
+    );
+    if server_version >= 140_000 {
+        // A session that only has locks is idle on purpose.
+        sql.push_str(" SET idle_session_timeout = 0;");
+    }
+    sql
+}

@@ -1,0 +1,55 @@
+//! Keys and owners as the tables store them: printable ASCII, because the database may have another encoding than UTF-8.
+
+use std::borrow::Cow;
+
+use pawl_lock::{Key, Owner, name::percent};
+
+/// A key as it is stored.
+pub(super) fn stored(key: &Key) -> Cow<'_, str> {
+    percent::encode(key.as_str())
+}
+
+/// The inverse of [`stored`].
+pub(super) fn read_key(stored: &str) -> Option<Key> {
+    Key::try_new(&percent::decode(stored).ok()?).ok()
+}
+
+/// An owner as it is stored.
+pub(super) fn stored_owner(owner: &Owner) -> Cow<'_, str> {
+    percent::encode(owner.as_str())
+}
+
+/// The inverse of [`stored_owner`].
+pub(super) fn read_owner(stored: &str) -> Option<Owner> {
+    Owner::try_new(&percent::decode(stored).ok()?).ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+    use crate::scope::odd_keys;
+
+    #[test]
+    fn plain_keys_are_stored_as_they_are() {
+        let key = Key::try_new("AZaz09._:/@-").unwrap();
+        assert_eq!(stored(&key), key.as_str());
+    }
+
+    #[test]
+    fn owners_are_stored_in_ascii() {
+        let owner = Owner::try_new("J\u{f6}rg (50%)").unwrap();
+        assert_eq!(stored_owner(&owner), "J%C3%B6rg (50%25)");
+        assert_eq!(read_owner(&stored_owner(&owner)), Some(owner));
+    }
+
+    proptest! {
+        #[test]
+        fn different_keys_are_stored_differently_in_ascii((one, other) in odd_keys()) {
+            prop_assert_ne!(stored(&one), stored(&other));
+            prop_assert!(stored(&one).is_ascii());
+            prop_assert_eq!(read_key(&stored(&one)), Some(one));
+        }
+    }
+}

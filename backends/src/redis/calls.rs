@@ -1,0 +1,299 @@
+//! The backend's calls as Redis commands: one script each.
+
+use std::{fmt::Display, time::Duration};
+
+use pawl_lock::{
+    BackendError, BackendToken, FencingToken, HoldId, Key, Owner, Ttl,
+    backend::{
+        AbandonRequest, Abandoned, Acquired, Attempt, FenceVerdict, Inspection, Mark, NewMark,
+        Place, ReleaseRequest, Released, RenewRequest, Renewed,
+    },
+    lease::{Mode, Order},
+};
+
+use super::{
+    TOMBSTONE,
+    connection::{Connection, Invocation},
+    reply::{self, Probed},
+    scripts::{
+        ABANDON, ACQUIRE, FENCE, INSPECT, MARK, PROBE, RAISE, RELEASE, RENEW, REST, Script,
+        TAKE_BACK,
+    },
+    slot,
+};
+use crate::Scope;
+
+/// How long the highest token of a fence is kept after its last use.
+const FENCE_MEMORY: Duration = Duration::from_hours(30 * 24);
+
+/// The suffixes of a lock's head and entries, which are the scripts' `KEYS`.
+const SUFFIXES: [&str; 2] = ["", ":e"];
+const FENCE_SUFFIX: &str = ":f";
+const MARK_SUFFIX: &str = ":d";
+
+/// The key that the probe uses: no lock has an empty one.
+pub(super) const PROBE_KEY: &str = "";
+
+/// Builds and sends the commands of one scope.
+pub(crate) struct Calls {
+    /// The start of all names, up to the key.
+    prefix: String,
+    channel: String,
+    remember: u64,
+}
+
+/// The role of a server.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Server {
+    /// It decides alone.
+    Alone,
+    /// It is one node of a quorum. Its keys have another prefix, so that both kinds of policies can use one server.
+    Node,
+}
+
+/// The channel on which scripts publish hints to a sidecar.
+pub(crate) fn channel(process: u64) -> String {
+    format!("pawl:ch:{process:016x}")
+}
+
+impl Calls {
+    pub(crate) fn new(scope: &Scope, process: u64, remember: Duration, server: Server) -> Self {
+        Self {
+            prefix: match server {
+                Server::Alone => format!("pawl:{{{scope}|"),
+                Server::Node => format!("pawl:redlock:{{{scope}|"),
+            },
+            channel: format!("{process:016x}"),
+            remember: millis(remember),
+        }
+    }
+
+    /// A name of a lock. The server treats names as bytes, so nothing is escaped: the last brace ends the key, and the hash tag
+    /// is the same for all suffixes.
+    fn name(&self, key: &str, suffix: &str) -> impl Display {
+        std::fmt::from_fn(move |f| write!(f, "{}{key}}}{suffix}", self.prefix))
+    }
+
+    /// The slot of a Redis Cluster in which all names of a lock are.
+    pub(super) fn slot(&self, key: &str) -> u16 {
+        slot::of(&self.name(key, "").to_string())
+    }
+
+    /// Invokes a script on some locks, with the argument that all scripts begin with.
+    fn on(&self, script: &'static Script, keys: &[&str]) -> Invocation {
+        let mut invocation = Invocation::new(script, keys.len() * SUFFIXES.len());
+        for key in keys {
+            for suffix in SUFFIXES {
+                invocation.arg(self.name(key, suffix));
+            }
+        }
+        invocation.arg(self.remember);
+        invocation
+    }
+
+    /// The words that describe a hold in a claim (`scripts/prelude.lua`).
+    fn claim(&self, mode: Mode, ttl: Ttl, hold: HoldId, owner: &Owner) -> impl Display {
+        let mode = if mode == Mode::Shared { 's' } else { 'x' };
+        let (ttl, channel) = (ttl.as_millis(), &self.channel);
+        std::fmt::from_fn(move |f| write!(f, "{mode} {ttl} {hold} {channel} {owner}"))
+    }
+
+    /// Adds the arguments of an attempt: its claim, its terms, and the token that the caller proposes.
+    fn attempt(&self, script: &mut Invocation, request: &Attempt, proposed: Option<u64>) {
+        let claim = self.claim(request.mode, request.ttl, request.hold, &request.owner);
+        script.arg(format_args!("{} {claim}", u8::from(request.may_idle)));
+        let order = match request.order {
+            Order::Fifo => "fifo",
+            Order::Any => "any",
+        };
+        let delay = millis(request.lock_delay);
+        match request.place {
+            Some(Place { age, keep, request }) => {
+                let (age, keep) = (millis(age), millis(keep));
+                script.arg(format_args!("{order} {delay} {age} {keep} {request}"))
+            }
+            None => script.arg(format_args!("{order} {delay}")),
+        };
+        if let Some(proposed) = proposed {
+            script.arg(proposed);
+        }
+    }
+
+    pub(crate) async fn acquire(
+        &self,
+        connection: &Connection,
+        request: &Attempt,
+        proposed: Option<u64>,
+    ) -> Result<Acquired, BackendError> {
+        let mut script = self.on(&ACQUIRE, &[request.key.as_str()]);
+        self.attempt(&mut script, request, proposed);
+        reply::read(&connection.invoke(&script).await?, reply::acquired)
+    }
+
+    pub(crate) async fn renew(
+        &self,
+        connection: &Connection,
+        request: &RenewRequest,
+        proposed: Option<u64>,
+    ) -> Result<Renewed, BackendError> {
+        let requests = std::slice::from_ref(request);
+        let mut renewed = self.renew_all(connection, requests, proposed).await?;
+        renewed.pop().flatten().ok_or_else(reply::not_understood)
+    }
+
+    /// Extends several holds in one command. In a cluster their keys must be in one slot. An answer is `None` if that renewal
+    /// failed: [`Calls::renew`] returns the reason.
+    pub(super) async fn renew_all(
+        &self,
+        connection: &Connection,
+        requests: &[RenewRequest],
+        proposed: Option<u64>,
+    ) -> Result<Vec<Option<Renewed>>, BackendError> {
+        let keys: Vec<&str> = requests.iter().map(|one| one.key.as_str()).collect();
+        let mut script = self.on(&RENEW, &keys);
+        for request in requests {
+            let claim = self.claim(request.mode, request.ttl, request.hold, &request.owner);
+            match proposed {
+                _ if !request.is_token_wanted => script.arg(claim),
+                Some(proposed) => script.arg(format_args!("{proposed} {claim}")),
+                None => script.arg(format_args!("clock {claim}")),
+            };
+        }
+        let answer = connection.invoke(&script).await?;
+        reply::read(&answer, |text| reply::renewed(text, requests.len()))
+    }
+
+    /// Releases a hold, and makes the attempt `next` in the same step.
+    pub(crate) async fn release(
+        &self,
+        connection: &Connection,
+        (key, hold): (&Key, HoldId),
+        next: Option<&Attempt>,
+        proposed: Option<u64>,
+    ) -> Result<Released, BackendError> {
+        let mut script = self.on(&RELEASE, &[key.as_str()]);
+        script.arg(hold);
+        if let Some(next) = next {
+            self.attempt(&mut script, next, proposed);
+        }
+        let answer = connection.invoke(&script).await?;
+        reply::read(&answer, |text| reply::released(text, next.is_some()))
+    }
+
+    /// Releases a hold, and keeps its key closed for [`ReleaseRequest::rest`].
+    pub(crate) async fn rest(
+        &self,
+        connection: &Connection,
+        request: &ReleaseRequest,
+    ) -> Result<Released, BackendError> {
+        let mut script = self.on(&REST, &[request.key.as_str()]);
+        script.arg(request.hold).arg(millis(request.rest));
+        let answer = connection.invoke(&script).await?;
+        reply::read(&answer, |text| reply::released(text, false))
+    }
+
+    pub(crate) async fn mark(
+        &self,
+        connection: &Connection,
+        key: &Key,
+        new: Option<NewMark>,
+    ) -> Result<Option<Mark>, BackendError> {
+        let mut script = Invocation::new(&MARK, SUFFIXES.len() + 1);
+        for suffix in SUFFIXES.into_iter().chain([MARK_SUFFIX]) {
+            script.arg(self.name(key.as_str(), suffix));
+        }
+        script.arg(self.remember);
+        if let Some(NewMark { hold, token, keep }) = new {
+            script.arg(hold).arg(token).arg(millis(keep));
+        }
+        reply::read(&connection.invoke(&script).await?, reply::marked)
+    }
+
+    /// Undoes a grant that has no majority, without waking waiters.
+    pub(crate) async fn take_back(
+        &self,
+        connection: &Connection,
+        request: &Attempt,
+    ) -> Result<(), BackendError> {
+        let mut script = self.on(&TAKE_BACK, &[request.key.as_str()]);
+        connection.invoke(script.arg(request.hold)).await.map(drop)
+    }
+
+    /// Asks for a number for a hold ([`pawl_lock::quorum::raise`]); answers the one that it has now, if it is there.
+    pub(crate) async fn raise(
+        &self,
+        connection: &Connection,
+        (key, hold): (&Key, HoldId),
+        wanted: BackendToken,
+    ) -> Result<Option<BackendToken>, BackendError> {
+        let mut script = self.on(&RAISE, &[key.as_str()]);
+        script.arg(hold).arg(wanted);
+        reply::read(&connection.invoke(&script).await?, reply::raised)
+    }
+
+    pub(crate) async fn abandon(
+        &self,
+        connection: &Connection,
+        request: &AbandonRequest,
+    ) -> Result<Abandoned, BackendError> {
+        let mut script = self.on(&ABANDON, &[request.key.as_str()]);
+        let lifetime = millis(request.ttl.as_duration() + TOMBSTONE);
+        script.arg(request.hold).arg(lifetime);
+        reply::read(&connection.invoke(&script).await?, reply::abandoned)
+    }
+
+    pub(crate) async fn inspect(
+        &self,
+        connection: &Connection,
+        key: &Key,
+    ) -> Result<Inspection, BackendError> {
+        let script = self.on(&INSPECT, &[key.as_str()]);
+        reply::read(&connection.invoke(&script).await?, reply::inspected)
+    }
+
+    pub(crate) async fn fence(
+        &self,
+        connection: &Connection,
+        key: &Key,
+        token: FencingToken,
+    ) -> Result<FenceVerdict, BackendError> {
+        let mut script = Invocation::new(&FENCE, 1);
+        script.arg(self.name(key.as_str(), FENCE_SUFFIX));
+        script.arg(millis(FENCE_MEMORY)).arg(token);
+        reply::read(&connection.invoke(&script).await?, reply::fenced)
+    }
+
+    /// Runs every command that scripts use, so that a missing permission is found early.
+    pub(crate) async fn probe(&self, connection: &Connection) -> Result<Probed, BackendError> {
+        let mut script = self.on(&PROBE, &[PROBE_KEY]);
+        script.arg(&self.channel);
+        reply::read(&connection.invoke(&script).await?, reply::probed)
+    }
+}
+
+/// Milliseconds, at most 100 years: scripts add them to the clock, and the server limits expiries.
+fn millis(duration: Duration) -> u64 {
+    const MAX_MILLIS: u64 = 100 * 365 * 24 * 3600 * 1000;
+    u64::try_from(duration.as_millis()).map_or(MAX_MILLIS, |millis| millis.min(MAX_MILLIS))
+}
+
+#[cfg(test)]
+mod tests {
+    use pawl_lock::{Namespace, PolicyName};
+    use proptest::prelude::*;
+
+    use super::*;
+    use crate::scope::odd_keys;
+
+    proptest! {
+        #[test]
+        fn no_key_is_called_as_another_with_a_suffix((one, other) in odd_keys()) {
+            let team = Namespace::try_new("team").unwrap();
+            let scope = Scope::of(&team, &PolicyName::try_new("p").unwrap());
+            let calls = Calls::new(&scope, 0, Duration::ZERO, Server::Alone);
+            let names = |key| ["", SUFFIXES[1], FENCE_SUFFIX, MARK_SUFFIX].map(|suffix| calls.name(key, suffix).to_string());
+            let others = [names(other.as_str()), names(PROBE_KEY)].concat();
+            prop_assert!(names(one.as_str()).iter().all(|name| !others.contains(name)));
+        }
+    }
+}

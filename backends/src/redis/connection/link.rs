@@ -1,0 +1,112 @@
+//! The link to an endpoint, which may be a primary that Sentinels name.
+
+use std::sync::{
+    Arc,
+    atomic::{AtomicBool, Ordering},
+};
+
+use pawl_kit::secrets::Fingerprint;
+use pawl_lock::{
+    BackendError,
+    backend::{Category, Outcome},
+};
+use redis::Cmd;
+use tokio::time::timeout;
+use tokio_util::sync::CancellationToken;
+
+use super::{Address, Connection, Endpoint, Notice, Sentinels, Socket, Subscription, dial::reach};
+use crate::{
+    connection::{link, link::Dial},
+    redis::errors::Failure,
+};
+
+/// One server, and at most one connection to it.
+pub type Link = link::Link<Dialler>;
+
+/// Makes connections within the endpoint's `connect_timeout`.
+pub struct Dialler {
+    endpoint: Endpoint,
+    subscription: Option<Subscription>,
+    was_up: AtomicBool,
+}
+
+impl Link {
+    /// Creates a link that connects at its first call.
+    pub fn new(endpoint: Endpoint, subscription: Option<Subscription>) -> Self {
+        let dialler = Dialler {
+            endpoint,
+            subscription,
+            was_up: AtomicBool::new(false),
+        };
+        Self::to(dialler, Arc::default())
+    }
+
+    /// The server.
+    pub fn endpoint(&self) -> &Endpoint {
+        &self.dial().endpoint
+    }
+}
+
+impl Dial for Dialler {
+    type Connection = Socket;
+
+    fn files(&self) -> Option<Fingerprint> {
+        (self.endpoint.credentials.version)()
+    }
+
+    async fn dial(&self, _: usize, left: &CancellationToken) -> Result<Socket, BackendError> {
+        let (endpoint, subscription) = (&self.endpoint, self.subscription.as_ref());
+        let dialled = async {
+            match &endpoint.address {
+                Address::Tcp { .. } | Address::Unix(_) => reach(endpoint, subscription, left).await,
+                Address::Primary(sentinels) => {
+                    reach_primary(sentinels, endpoint, subscription, left).await
+                }
+            }
+        };
+        let silent = |_| {
+            let message = format!("the Redis server {} does not answer", endpoint.name());
+            BackendError::refused(Category::Connection, message)
+        };
+        let dialled = timeout(endpoint.connect_timeout, dialled).await;
+        let socket = dialled.map_err(silent)??;
+        tracing::debug!(server = %socket.server_name, "connected to the Redis server");
+        if let (true, Some(subscription)) =
+            (self.was_up.swap(true, Ordering::Relaxed), subscription)
+        {
+            (subscription.notify)(Notice::Again);
+        }
+        Ok(socket)
+    }
+
+    async fn probe(connection: &Connection) -> bool {
+        connection.call(Cmd::new().arg("TIME")).await.is_ok()
+    }
+}
+
+/// Connects to the server that the Sentinels name.
+async fn reach_primary(
+    sentinels: &Sentinels,
+    endpoint: &Endpoint,
+    subscription: Option<&Subscription>,
+    left: &CancellationToken,
+) -> Result<Socket, Failure> {
+    let endpoint = Endpoint {
+        address: sentinels.primary().await?,
+        ..endpoint.clone()
+    };
+    let connection = reach(&endpoint, subscription, left).await?;
+    // During a failover a Sentinel can still name the old primary, which is a replica by then.
+    if !connection.is_primary().await {
+        return Err(Failure::new(
+            Category::Unavailable,
+            Outcome::NotApplied,
+            format!(
+                "the Sentinels name {} as the primary {}, and it is a replica: a failover is under way",
+                endpoint.name(),
+                sentinels.name()
+            ),
+        ));
+    }
+    Ok(connection)
+}

@@ -1,0 +1,109 @@
+//! Renewals: those of one turn of the event loop are one command.
+
+use std::{sync::Arc, time::Duration};
+
+use pawl_lock::{
+    BackendError,
+    backend::{RenewRequest, Renewed},
+};
+
+use super::{
+    Confirmation,
+    calls::Calls,
+    connection::{Connection, Link},
+    reply, unconfirmed,
+};
+use crate::{joint, joint::Joint};
+
+/// The maximum number of holds in a command. The server runs it for about a millisecond, and nothing else meanwhile.
+const MAX_JOINED: usize = 128;
+
+/// Renews holds at one server.
+pub(super) struct Renewals {
+    /// `None`: the hold must be renewed alone.
+    joint: Joint<RenewRequest, Result<Option<Renewed>, BackendError>>,
+    server: Arc<Server>,
+}
+
+struct Server {
+    link: Link,
+    calls: Arc<Calls>,
+    confirmation: Confirmation,
+}
+
+impl Renewals {
+    /// Renews over `link`. In a cluster the keys of a command must be in one slot, so each hold gets a command of its own.
+    pub(super) fn new(
+        link: Link,
+        calls: Arc<Calls>,
+        confirmation: Confirmation,
+        is_clustered: bool,
+    ) -> Self {
+        Self {
+            joint: Joint::new(if is_clustered { 1 } else { MAX_JOINED }),
+            server: Arc::new(Server {
+                link,
+                calls,
+                confirmation,
+            }),
+        }
+    }
+
+    pub(super) async fn renew(&self, request: &RenewRequest) -> Result<Renewed, BackendError> {
+        let server = Arc::clone(&self.server);
+        let renewed = self.joint.ask(request.clone(), move |requests| async move {
+            server.renew_all(&requests).await
+        });
+        match renewed.await {
+            Some(Ok(Some(renewed))) => Ok(renewed),
+            Some(Err(error)) => Err(error),
+            // Its answer says why it failed among others.
+            Some(Ok(None)) | None => self.server.renew(request).await,
+        }
+    }
+}
+
+impl Server {
+    async fn renew_all(
+        &self,
+        requests: &[RenewRequest],
+    ) -> Vec<Result<Option<Renewed>, BackendError>> {
+        match self.ask(requests).await {
+            Ok(answers) => answers.into_iter().map(Ok).collect(),
+            Err(error) => joint::for_each(error, requests.len()),
+        }
+    }
+
+    async fn renew(&self, request: &RenewRequest) -> Result<Renewed, BackendError> {
+        let mut answers = self.ask(std::slice::from_ref(request)).await?;
+        answers.pop().flatten().ok_or_else(reply::not_understood)
+    }
+
+    async fn ask(&self, requests: &[RenewRequest]) -> Result<Vec<Option<Renewed>>, BackendError> {
+        let asked = self
+            .link
+            .ask(|connection| async move { self.renew_over(&connection, requests).await });
+        Ok(asked.await?.answer)
+    }
+
+    async fn renew_over(
+        &self,
+        connection: &Arc<Connection>,
+        requests: &[RenewRequest],
+    ) -> Result<Vec<Option<Renewed>>, BackendError> {
+        let renewed = self.calls.renew_all(connection, requests, None).await?;
+        let is_extended =
+            |renewed: &Option<Renewed>| matches!(renewed, Some(Renewed::Extended { .. }));
+        if renewed.iter().any(is_extended) {
+            let shortest = requests
+                .iter()
+                .map(|request| request.ttl.as_duration())
+                .min();
+            let shortest = shortest.unwrap_or(Duration::ZERO);
+            if !self.confirmation.wait(connection, shortest).await? {
+                return Err(unconfirmed());
+            }
+        }
+        Ok(renewed)
+    }
+}

@@ -1,0 +1,288 @@
+//! Reads from the nodes: holders, marks, the highest fenced token, their configuration.
+
+use std::{sync::Arc, time::Duration};
+
+use pawl_lock::{
+    BackendError, FencingToken, Key,
+    backend::{Category, FenceVerdict, Finding, Holder, Inspection, Mark, NewMark, Outcome},
+};
+
+use super::{nodes::Nodes, tally::held};
+use crate::redis::{probe, reply::Probed};
+
+/// The holders of a key: those that a majority of the nodes reports.
+pub(super) async fn inspect(nodes: &Arc<Nodes>, key: &Key) -> Result<Inspection, BackendError> {
+    let quorum = nodes.quorum;
+    let mut answers = nodes.ask(nodes.config.patience_without_ttl(), |nodes, index| {
+        let key = key.clone();
+        async move {
+            let seen = async {
+                let connection = nodes.node(index).connection().await?;
+                nodes.calls.inspect(&connection, &key).await
+            };
+            (index, seen.await)
+        }
+    });
+    let (mut answered, mut waiters, mut shown, mut errors) = (0, 0, Vec::new(), Vec::new());
+    while let Some((_, answer)) = answers.next().await {
+        match answer {
+            Ok(seen) => {
+                answered += 1;
+                waiters = waiters.max(seen.waiters);
+                shown.extend(seen.holders);
+            }
+            Err(error) => errors.push(error),
+        }
+        if quorum.is_majority(answered) && !is_open(nodes, &shown, answers.open()) {
+            break;
+        }
+    }
+    nodes.leave_rest(answers);
+    if !quorum.is_majority(answered) {
+        return Err(nodes.unreachable(answered, &errors));
+    }
+    Ok(Inspection {
+        holders: held(quorum, shown),
+        waiters,
+    })
+}
+
+/// Whether the `open` outstanding answers could give a holder its majority.
+fn is_open(nodes: &Nodes, shown: &[Holder], open: usize) -> bool {
+    let quorum = nodes.quorum;
+    shown.iter().any(|holder| {
+        let is_same = |other: &&Holder| other.token == holder.token && other.mode == holder.mode;
+        let count = shown.iter().filter(is_same).count();
+        !quorum.is_majority(count) && quorum.is_majority(count + open)
+    })
+}
+
+/// Reads a mark, or writes it to a majority.
+///
+/// The mark of one node is enough for a reader, because only a run that is done writes one. A node may lose its marks by a restart, so
+/// the reader waits for all nodes before it answers that there is none.
+pub(super) async fn mark(
+    nodes: &Arc<Nodes>,
+    key: &Key,
+    new: Option<NewMark>,
+) -> Result<Option<Mark>, BackendError> {
+    let quorum = nodes.quorum;
+    let mut answers = nodes.ask(nodes.config.patience_without_ttl(), |nodes, index| {
+        let key = key.clone();
+        async move {
+            let seen = async {
+                let connection = nodes.node(index).connection().await?;
+                nodes.calls.mark(&connection, &key, new).await
+            };
+            (index, seen.await)
+        }
+    });
+    let (mut with, mut without, mut errors) = (0, 0, Vec::new());
+    while let Some((_, answer)) = answers.next().await {
+        match answer {
+            Ok(Some(mark)) if new.is_none_or(|new| new.token == mark.token) => {
+                with += 1;
+                if new.is_none() || quorum.is_majority(with) {
+                    nodes.leave_rest(answers);
+                    return Ok(Some(mark));
+                }
+            }
+            Ok(_) => without += 1,
+            Err(error) => errors.push(error),
+        }
+    }
+    nodes.leave_rest(answers);
+    if quorum.is_majority(without) {
+        return Ok(None);
+    }
+    let error = nodes.unreachable(with.max(without), &errors);
+    Err(error.with_outcome(Outcome::Unknown))
+}
+
+/// Whether a token is the newest: no node of a majority has seen a larger one. A larger token is written to a majority before it is
+/// returned, so that every later majority knows it.
+pub(super) async fn fence(
+    nodes: &Arc<Nodes>,
+    key: &Key,
+    token: FencingToken,
+) -> Result<FenceVerdict, BackendError> {
+    let mut presented = token;
+    // Each round presents the largest token so far. Another round is needed only if other callers present larger ones meanwhile.
+    for _ in 0..MAX_ROUNDS {
+        let (answered, highest) = present(nodes, key, presented).await?;
+        if highest <= presented {
+            return Ok(if presented > token {
+                FenceVerdict::Stale { highest: presented }
+            } else {
+                FenceVerdict::Newest
+            });
+        }
+        if nodes.quorum.is_majority(answered) {
+            return Ok(FenceVerdict::Stale { highest });
+        }
+        presented = highest;
+    }
+    Err(BackendError::new(
+        Category::Unavailable,
+        Outcome::Unknown,
+        "the fence's highest token changes too fast to be read: try again",
+    ))
+}
+
+/// How often a fence is asked for one call.
+const MAX_ROUNDS: u32 = 4;
+
+/// Presents a token to all nodes. Returns how many nodes of a majority know the highest token, and that token.
+async fn present(
+    nodes: &Arc<Nodes>,
+    key: &Key,
+    token: FencingToken,
+) -> Result<(usize, FencingToken), BackendError> {
+    let quorum = nodes.quorum;
+    let mut answers = nodes.ask(nodes.config.patience_without_ttl(), |nodes, index| {
+        let key = key.clone();
+        async move {
+            let node = nodes.node(index);
+            let seen = async {
+                let connection = node.connection().await?;
+                let verdict = nodes.calls.fence(&connection, &key, token).await?;
+                // A node that does not count is asked too, so that it knows the token when it counts again.
+                match node.unfit(
+                    &connection,
+                    nodes.longest.get(),
+                    nodes.config.allow_eviction,
+                ) {
+                    None => Ok(verdict),
+                    Some(finding) => Err(BackendError::new(
+                        Category::Unavailable,
+                        Outcome::Unknown,
+                        finding.message,
+                    )),
+                }
+            };
+            (index, seen.await)
+        }
+    });
+    let (mut seen, mut errors) = (Vec::new(), Vec::new());
+    while !quorum.is_majority(seen.len()) {
+        match answers.next().await {
+            Some((_, Ok(FenceVerdict::Newest))) => seen.push(token),
+            Some((_, Ok(FenceVerdict::Stale { highest }))) => seen.push(highest),
+            Some((_, Err(error))) => errors.push(error),
+            None => break,
+        }
+    }
+    nodes.leave_rest(answers);
+    if !quorum.is_majority(seen.len()) {
+        return Err(nodes.unreachable(seen.len(), &errors));
+    }
+    let highest = seen.iter().copied().max().unwrap_or(token);
+    let tellers = seen.iter().filter(|other| **other == highest).count();
+    Ok((tellers, highest))
+}
+
+/// Checks all nodes.
+pub(super) async fn check(nodes: &Arc<Nodes>) -> Result<Vec<Finding>, BackendError> {
+    // Enough time to make a connection first.
+    let patience = nodes.config.connect_timeout + Duration::from_millis(500);
+    let mut answers = nodes.ask(patience, |nodes, index| async move {
+        let looked = look(&nodes, index).await;
+        (index, looked)
+    });
+    let (mut findings, mut fit, mut answered, mut errors) = (Vec::new(), 0, 0, Vec::new());
+    let mut down: Vec<String> = nodes.iter().map(super::node::Node::name).collect();
+    while let Some((index, answer)) = answers.next().await {
+        match answer {
+            Ok((is_fit, found)) => {
+                answered += 1;
+                fit += usize::from(is_fit);
+                let name = nodes.node(index).name();
+                down.retain(|other| *other != name);
+                findings.extend(found);
+            }
+            Err(error) => errors.push(error),
+        }
+    }
+    let is_set_up = |error: &BackendError| {
+        !matches!(
+            error.category(),
+            Category::Config | Category::Tls | Category::Unsafe
+        )
+    };
+    if !nodes.quorum.is_majority(answered) && !errors.iter().all(is_set_up) {
+        return Err(nodes.unreachable(answered, &errors));
+    }
+    if !down.is_empty() {
+        down.sort();
+        findings.push(Finding {
+            reason: "NodesDown",
+            is_fatal: false,
+            message: format!(
+                "{} of {} Redis servers do not answer: {}",
+                down.len(),
+                nodes.quorum.nodes(),
+                down.join(", ")
+            ),
+        });
+    }
+    // While a majority counts, findings about the others are not fatal.
+    if nodes.quorum.is_majority(fit) {
+        for finding in &mut findings {
+            finding.is_fatal = false;
+        }
+    } else {
+        findings.push(quorum_lost(nodes, fit));
+    }
+    findings.sort_by(|one, other| (one.reason, &one.message).cmp(&(other.reason, &other.message)));
+    Ok(findings)
+}
+
+/// The finding when too few nodes count for a lock to be granted.
+fn quorum_lost(nodes: &Nodes, fit: usize) -> Finding {
+    Finding {
+        reason: "QuorumLost",
+        is_fatal: true,
+        message: format!(
+            "{fit} of {} Redis servers count, and {} must: a server counts after it has been running for longer than \
+             lease.maxTtl ({} s)",
+            nodes.quorum.nodes(),
+            nodes.quorum.majority(),
+            nodes.longest.get().as_duration().as_secs_f32(),
+        ),
+    }
+}
+
+/// Whether a node counts, and the findings about it.
+async fn look(nodes: &Nodes, index: usize) -> Result<(bool, Vec<Finding>), BackendError> {
+    let node = nodes.node(index);
+    let connection = node.connection().await?;
+    connection.refresh().await?;
+    let Probed {
+        clock_millis,
+        can_tell,
+    } = nodes.calls.probe(&connection).await?;
+    let server = connection.server();
+    let unfit = node.unfit(
+        &connection,
+        nodes.longest.get(),
+        nodes.config.allow_eviction,
+    );
+    let is_fit = unfit.is_none();
+    let mut findings: Vec<Finding> = unfit.into_iter().collect();
+    findings.extend(probe::clock_finding(clock_millis));
+    if server.replicas > Some(0) || server.is_replica {
+        findings.push(Finding {
+            reason: "NodeReplicated",
+            is_fatal: false,
+            message: format!(
+                "the Redis server {} has replicas or is one: a failover may lose holds without the wait that follows a \
+                 restart; use independent servers",
+                node.name()
+            ),
+        });
+    }
+    if !(can_tell && connection.can_hear()) {
+        findings.push(probe::hints_forbidden());
+    }
+    Ok((is_fit, findings))
+}
