@@ -18,6 +18,7 @@ use std::{
     time::Duration,
 };
 
+use async_trait::async_trait;
 use futures::future::try_join_all;
 use parking_lot::Mutex;
 use pawl_crds::conditions::reasons;
@@ -26,7 +27,8 @@ use pawl_lock::{
     Backend, BackendError, FencingToken, HoldId, Instant, Key, Ttl,
     backend::{
         AbandonRequest, Abandoned, Acquired, Attempt, Category, Events, FenceVerdict, Finding,
-        Inspection, Mark, NewMark, Outcome, Profile, ReleaseRequest, Released,
+        Inspection, Mark, NewMark, Outcome, Profile, ReleaseRequest, Released, RenewRequest,
+        Renewed,
     },
     record::{
         Draft, Fence, Form as _, Need, NoRoom, Unreadable, Version,
@@ -263,15 +265,6 @@ impl<S: Store> Recorded<S> {
         }
     }
 
-    async fn acquire(&self, request: &Attempt) -> Result<Acquired, BackendError> {
-        self.store.admit().await?;
-        self.store.note_ttl(request.ttl.as_duration());
-        self.cache.asks(request);
-        let changed = self.change(&request.key, |draft| draft.acquire(request));
-        let (acquired, revision) = changed.await?;
-        Ok(self.acquired(request, acquired, revision))
-    }
-
     fn acquired(&self, request: &Attempt, acquired: Acquired, revision: u64) -> Acquired {
         match acquired {
             Acquired::Granted(mut granted) => {
@@ -283,6 +276,56 @@ impl<S: Store> Recorded<S> {
                 Acquired::Busy(busy)
             }
         }
+    }
+
+    async fn remove(&self, key: &Key, hold: HoldId) -> Result<(), BackendError> {
+        let removed = self.change(key, |draft| {
+            draft.abandon(hold);
+            draft.pass_on()
+        });
+        removed.await?;
+        self.cache.leaves(key, hold);
+        Ok(())
+    }
+
+    /// Forgets the claims that get no calls any more, and releases those that a pulse may extend.
+    async fn keep_tidy(&self) {
+        loop {
+            sleep(TIDY).await;
+            self.beating
+                .lock()
+                .retain(|_, gate| Arc::strong_count(gate) > 1);
+            for (key, hold, may_have_pulse) in self.cache.overdue() {
+                if !may_have_pulse {
+                    self.cache.leaves(&key, hold);
+                    continue;
+                }
+                let removed = timeout(TIDY_TIMEOUT, self.remove(&key, hold)).await;
+                if let Ok(Err(error)) = removed {
+                    tracing::debug!(%error, %key, "a hold cannot be released yet");
+                }
+            }
+        }
+    }
+}
+
+#[async_trait]
+impl<S: Store> Backend for Recorded<S> {
+    fn profile(&self) -> Profile {
+        S::PROFILE
+    }
+
+    async fn acquire(&self, request: &Attempt) -> Result<Acquired, BackendError> {
+        self.store.admit().await?;
+        self.store.note_ttl(request.ttl.as_duration());
+        self.cache.asks(request);
+        let changed = self.change(&request.key, |draft| draft.acquire(request));
+        let (acquired, revision) = changed.await?;
+        Ok(self.acquired(request, acquired, revision))
+    }
+
+    async fn renew(&self, request: &RenewRequest) -> Result<Renewed, BackendError> {
+        self.renew_claim(request).await
     }
 
     async fn release(&self, request: &ReleaseRequest) -> Result<Released, BackendError> {
@@ -331,16 +374,6 @@ impl<S: Store> Recorded<S> {
     async fn abandon(&self, request: &AbandonRequest) -> Result<Abandoned, BackendError> {
         self.remove(&request.key, request.hold).await?;
         Ok(Abandoned::Settled)
-    }
-
-    async fn remove(&self, key: &Key, hold: HoldId) -> Result<(), BackendError> {
-        let removed = self.change(key, |draft| {
-            draft.abandon(hold);
-            draft.pass_on()
-        });
-        removed.await?;
-        self.cache.leaves(key, hold);
-        Ok(())
     }
 
     async fn inspect(&self, key: &Key) -> Result<Inspection, BackendError> {
@@ -402,34 +435,6 @@ impl<S: Store> Recorded<S> {
     async fn check(&self) -> Result<Vec<Finding>, BackendError> {
         self.store.check().await
     }
-
-    /// Forgets the claims that get no calls any more, and releases those that a pulse may extend.
-    async fn keep_tidy(&self) {
-        loop {
-            sleep(TIDY).await;
-            self.beating
-                .lock()
-                .retain(|_, gate| Arc::strong_count(gate) > 1);
-            for (key, hold, may_have_pulse) in self.cache.overdue() {
-                if !may_have_pulse {
-                    self.cache.leaves(&key, hold);
-                    continue;
-                }
-                let removed = timeout(TIDY_TIMEOUT, self.remove(&key, hold)).await;
-                if let Ok(Err(error)) = removed {
-                    tracing::debug!(%error, %key, "a hold cannot be released yet");
-                }
-            }
-        }
-    }
-}
-
-impl<S: Store> Backend for Recorded<S> {
-    fn profile(&self) -> Profile {
-        S::PROFILE
-    }
-
-    forward_calls!();
 
     fn set_times(&self, ttl: Ttl, max_ttl: Ttl) {
         self.store.set_times(ttl, max_ttl);

@@ -35,6 +35,7 @@ use std::{
     sync::Arc,
 };
 
+use async_trait::async_trait;
 use pawl_lock::{
     Backend, BackendError, FencingToken, Key, Ttl,
     backend::{
@@ -123,6 +124,13 @@ impl Postgres {
         let hash = BuildHasherDefault::<DefaultHasher>::default().hash_one(key);
         &self.holds[usize::from(hash.to_le_bytes()[0]) % self.holds.len()]
     }
+}
+
+#[async_trait]
+impl Backend for Postgres {
+    fn profile(&self) -> Profile {
+        Profile::POSTGRES
+    }
 
     async fn acquire(&self, request: &Attempt) -> Result<Acquired, BackendError> {
         self.holds(&request.key).acquire(request).await
@@ -193,14 +201,6 @@ impl Postgres {
         findings.extend(cluster::check(common, &connections).await);
         Ok(findings)
     }
-}
-
-impl Backend for Postgres {
-    fn profile(&self) -> Profile {
-        Profile::POSTGRES
-    }
-
-    forward_calls!();
 
     fn set_times(&self, ttl: Ttl, max_ttl: Ttl) {
         if self.common.set_times(ttl, max_ttl) {

@@ -32,6 +32,7 @@
 
 use std::{pin::Pin, sync::Arc, time::Duration};
 
+use async_trait::async_trait;
 use pawl_lock::{
     Backend, BackendError, FencingToken, HoldId, Key, Ttl,
     backend::{
@@ -188,6 +189,111 @@ impl Redis {
         }
     }
 
+    /// Abandons an attempt that was refused without a place in the queue. Otherwise its first call, which may still be
+    /// in flight, could take the key for a caller that was already answered.
+    async fn settle_refused(
+        &self,
+        request: &Attempt,
+        answer: &Acquired,
+    ) -> Result<(), BackendError> {
+        if matches!(answer, Acquired::Granted(_)) || request.place.is_some() {
+            return Ok(());
+        }
+        self.abandon(&abandonment(&request.key, request.hold, request.mode))
+            .await
+            .map(|_| ())
+    }
+
+    /// Releases a hold and leaves a tombstone, because a repeated call that is still in flight could take the key
+    /// again.
+    async fn release_for_good(&self, request: &ReleaseRequest) -> Result<Released, BackendError> {
+        self.abandon(&abandonment(&request.key, request.hold, request.mode))
+            .await?;
+        let next = match &request.next {
+            Some(next) => Some(self.acquire(next).await?),
+            None => None,
+        };
+        Ok(Released {
+            // An abandonment does not report the owner, but the last renewal confirmed the hold.
+            was_owner: true,
+            next,
+        })
+    }
+
+    /// Passes a ttl in use to both connections. They are replaced after a silence of a fraction of the shortest ttl.
+    fn note(&self, ttl: Ttl) {
+        self.link.note(ttl.as_duration());
+        if let Some(confirmed) = &self.confirmed {
+            confirmed.note(ttl.as_duration());
+        }
+    }
+
+    /// Fails if too few replicas confirmed a grant. The hold stays, for the slot to ask again or to abandon it. It must not be
+    /// released here: a release that arrives late would end the hold after a retry was granted.
+    async fn confirm_grant(
+        &self,
+        connection: &Arc<Connection>,
+        ttl: Duration,
+    ) -> Result<(), BackendError> {
+        // Boxed like the other rare steps, because it would enlarge the future of every call.
+        if self.confirmation.replicas == 0
+            || Box::pin(self.confirmation.wait(connection, ttl)).await?
+        {
+            return Ok(());
+        }
+        Err(unconfirmed())
+    }
+
+    /// Reads the server's settings, and reports the unsafe ones.
+    async fn check_server(&self) -> Result<Vec<Finding>, BackendError> {
+        let connection = self.link.connection().await?;
+        connection.refresh().await?;
+        let server = connection.server();
+        if let Some(confirmed) = &self.confirmed {
+            confirmed
+                .connection()
+                .await?
+                .set_server(Arc::clone(&server));
+        }
+        Ok(probe::findings(&server, &self.config))
+    }
+
+    /// Checks that the server accepts every command that locks need.
+    async fn check_rights(&self) -> Result<Vec<Finding>, BackendError> {
+        let connection = self.link.connection().await?;
+        let probed = self.calls.probe(&connection).await?;
+        let mut findings = Vec::from_iter(probe::clock_finding(probed.clock_millis));
+        if !(probed.can_tell && connection.can_hear()) {
+            findings.push(probe::hints_forbidden());
+        }
+        Ok(findings)
+    }
+}
+
+/// An abandonment whose tombstone outlives all calls in flight.
+fn abandonment(key: &Key, hold: HoldId, mode: Mode) -> AbandonRequest {
+    AbandonRequest {
+        key: key.clone(),
+        hold,
+        mode,
+        ttl: Ttl::MIN,
+    }
+}
+
+fn unconfirmed() -> BackendError {
+    BackendError::new(
+        Category::Unavailable,
+        Outcome::Unknown,
+        "too few replicas confirmed the write in time (waitReplicas)",
+    )
+}
+
+#[async_trait]
+impl Backend for Redis {
+    fn profile(&self) -> Profile {
+        Profile::REDIS
+    }
+
     async fn acquire(&self, request: &Attempt) -> Result<Acquired, BackendError> {
         self.note(request.ttl);
         let asked = self.granting().ask(|connection| async move {
@@ -208,21 +314,6 @@ impl Redis {
             Box::pin(self.settle_refused(request, &answer)).await?;
         }
         Ok(answer)
-    }
-
-    /// Abandons an attempt that was refused without a place in the queue. Otherwise its first call, which may still be
-    /// in flight, could take the key for a caller that was already answered.
-    async fn settle_refused(
-        &self,
-        request: &Attempt,
-        answer: &Acquired,
-    ) -> Result<(), BackendError> {
-        if matches!(answer, Acquired::Granted(_)) || request.place.is_some() {
-            return Ok(());
-        }
-        self.abandon(&abandonment(&request.key, request.hold, request.mode))
-            .await
-            .map(|_| ())
     }
 
     async fn renew(&self, request: &RenewRequest) -> Result<Renewed, BackendError> {
@@ -275,22 +366,6 @@ impl Redis {
         Ok(answer)
     }
 
-    /// Releases a hold and leaves a tombstone, because a repeated call that is still in flight could take the key
-    /// again.
-    async fn release_for_good(&self, request: &ReleaseRequest) -> Result<Released, BackendError> {
-        self.abandon(&abandonment(&request.key, request.hold, request.mode))
-            .await?;
-        let next = match &request.next {
-            Some(next) => Some(self.acquire(next).await?),
-            None => None,
-        };
-        Ok(Released {
-            // An abandonment does not report the owner, but the last renewal confirmed the hold.
-            was_owner: true,
-            next,
-        })
-    }
-
     async fn abandon(&self, request: &AbandonRequest) -> Result<Abandoned, BackendError> {
         let asked = self
             .link
@@ -298,61 +373,6 @@ impl Redis {
         let abandoned = asked.await?.answer;
         self.repeated.settled(request.hold);
         Ok(abandoned)
-    }
-
-    /// Passes a ttl in use to both connections. They are replaced after a silence of a fraction of the shortest ttl.
-    fn note(&self, ttl: Ttl) {
-        self.link.note(ttl.as_duration());
-        if let Some(confirmed) = &self.confirmed {
-            confirmed.note(ttl.as_duration());
-        }
-    }
-
-    /// Fails if too few replicas confirmed a grant. The hold stays, for the slot to ask again or to abandon it. It must not be
-    /// released here: a release that arrives late would end the hold after a retry was granted.
-    async fn confirm_grant(
-        &self,
-        connection: &Arc<Connection>,
-        ttl: Duration,
-    ) -> Result<(), BackendError> {
-        // Boxed like the other rare steps, because it would enlarge the future of every call.
-        if self.confirmation.replicas == 0
-            || Box::pin(self.confirmation.wait(connection, ttl)).await?
-        {
-            return Ok(());
-        }
-        Err(unconfirmed())
-    }
-
-    async fn check(&self) -> Result<Vec<Finding>, BackendError> {
-        let mut findings = self.check_server().await?;
-        findings.extend(self.check_rights().await?);
-        Ok(findings)
-    }
-
-    /// Reads the server's settings, and reports the unsafe ones.
-    async fn check_server(&self) -> Result<Vec<Finding>, BackendError> {
-        let connection = self.link.connection().await?;
-        connection.refresh().await?;
-        let server = connection.server();
-        if let Some(confirmed) = &self.confirmed {
-            confirmed
-                .connection()
-                .await?
-                .set_server(Arc::clone(&server));
-        }
-        Ok(probe::findings(&server, &self.config))
-    }
-
-    /// Checks that the server accepts every command that locks need.
-    async fn check_rights(&self) -> Result<Vec<Finding>, BackendError> {
-        let connection = self.link.connection().await?;
-        let probed = self.calls.probe(&connection).await?;
-        let mut findings = Vec::from_iter(probe::clock_finding(probed.clock_millis));
-        if !(probed.can_tell && connection.can_hear()) {
-            findings.push(probe::hints_forbidden());
-        }
-        Ok(findings)
     }
 
     async fn inspect(&self, key: &Key) -> Result<Inspection, BackendError> {
@@ -379,32 +399,12 @@ impl Redis {
         });
         Ok(asked.await?.answer)
     }
-}
 
-/// An abandonment whose tombstone outlives all calls in flight.
-fn abandonment(key: &Key, hold: HoldId, mode: Mode) -> AbandonRequest {
-    AbandonRequest {
-        key: key.clone(),
-        hold,
-        mode,
-        ttl: Ttl::MIN,
+    async fn check(&self) -> Result<Vec<Finding>, BackendError> {
+        let mut findings = self.check_server().await?;
+        findings.extend(self.check_rights().await?);
+        Ok(findings)
     }
-}
-
-fn unconfirmed() -> BackendError {
-    BackendError::new(
-        Category::Unavailable,
-        Outcome::Unknown,
-        "too few replicas confirmed the write in time (waitReplicas)",
-    )
-}
-
-impl Backend for Redis {
-    fn profile(&self) -> Profile {
-        Profile::REDIS
-    }
-
-    forward_calls!();
 
     fn disconnect(&self) -> bool {
         self.link.disconnect();

@@ -23,6 +23,7 @@
 
 use std::{pin::Pin, sync::Arc};
 
+use async_trait::async_trait;
 use futures::future::join_all;
 use pawl_kit::clock::Clock;
 use pawl_lock::{
@@ -101,6 +102,27 @@ impl Redlock {
             sink,
         })
     }
+}
+
+fn subscription(process: u64, sink: Arc<EventSink>) -> Subscription {
+    Subscription {
+        channel: channel(process),
+        notify: Arc::new(move |notice| match notice {
+            Notice::Again => sink.send(BackendEvent::Resync),
+            Notice::Message(message) => {
+                if let Some(event) = hint::parse(message, hint::plain) {
+                    sink.send(event);
+                }
+            }
+        }),
+    }
+}
+
+#[async_trait]
+impl Backend for Redlock {
+    fn profile(&self) -> Profile {
+        Profile::REDLOCK
+    }
 
     async fn acquire(&self, request: &Attempt) -> Result<Acquired, BackendError> {
         self.nodes.reconnected().await;
@@ -108,15 +130,15 @@ impl Redlock {
         Ok(answer.next.unwrap_or(Acquired::Busy(Busy::default())))
     }
 
+    async fn renew(&self, request: &RenewRequest) -> Result<Renewed, BackendError> {
+        upkeep::renew(&self.nodes, request).await
+    }
+
     async fn release(&self, request: &ReleaseRequest) -> Result<Released, BackendError> {
         match &request.next {
             Some(next) => attempt(&self.nodes, Some(request.clone()), next).await,
             None => upkeep::release(&self.nodes, request).await,
         }
-    }
-
-    async fn renew(&self, request: &RenewRequest) -> Result<Renewed, BackendError> {
-        upkeep::renew(&self.nodes, request).await
     }
 
     async fn abandon(&self, request: &AbandonRequest) -> Result<Abandoned, BackendError> {
@@ -142,28 +164,6 @@ impl Redlock {
         self.nodes.reconnected().await;
         reading::check(&self.nodes).await
     }
-}
-
-fn subscription(process: u64, sink: Arc<EventSink>) -> Subscription {
-    Subscription {
-        channel: channel(process),
-        notify: Arc::new(move |notice| match notice {
-            Notice::Again => sink.send(BackendEvent::Resync),
-            Notice::Message(message) => {
-                if let Some(event) = hint::parse(message, hint::plain) {
-                    sink.send(event);
-                }
-            }
-        }),
-    }
-}
-
-impl Backend for Redlock {
-    fn profile(&self) -> Profile {
-        Profile::REDLOCK
-    }
-
-    forward_calls!();
 
     fn disconnect(&self) -> bool {
         self.nodes.disconnect()

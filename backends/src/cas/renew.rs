@@ -17,7 +17,10 @@ use super::{
 const BEATS: u32 = 10;
 
 impl<S: Store> Recorded<S> {
-    pub(super) async fn renew(&self, request: &RenewRequest) -> Result<Renewed, BackendError> {
+    pub(super) async fn renew_claim(
+        &self,
+        request: &RenewRequest,
+    ) -> Result<Renewed, BackendError> {
         let (key, hold) = (&request.key, request.hold);
         let ttl = request.ttl.as_duration();
         let asked = self.now();

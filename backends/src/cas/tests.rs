@@ -17,7 +17,7 @@ use std::{
 
 use parking_lot::Mutex;
 use pawl_lock::{
-    FencingToken, Key, Owner, Ttl,
+    Backend as _, FencingToken, Key, Owner, Ttl,
     backend::FenceVerdict,
     lease::{Mode, Order, Renew},
     slot::{Backoff, Event, NewWaiter, Terms, WaiterId},

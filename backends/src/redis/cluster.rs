@@ -14,6 +14,7 @@
 
 use std::{collections::HashMap, pin::Pin, sync::Arc, time::Duration};
 
+use async_trait::async_trait;
 use futures::{
     StreamExt as _,
     future::{AbortHandle, Abortable, join_all},
@@ -258,24 +259,6 @@ impl RedisCluster {
         read(&answer, address).ok_or_else(super::reply::not_understood)
     }
 
-    /// The findings of all nodes, each reason once.
-    async fn check(&self) -> Result<Vec<Finding>, BackendError> {
-        self.ask_for_map().await?;
-        let nodes: Vec<Arc<Redis>> = self.map.lock().nodes().values().cloned().collect();
-        let checked = join_all(nodes.iter().map(|node| node.check_server())).await;
-        let mut findings: Vec<Finding> = Vec::new();
-        let probe = self.owner(self.names.slot(PROBE_KEY)).await?;
-        let probed = probe.check_rights().await?;
-        for found in checked.into_iter().chain([Ok(probed)]) {
-            for finding in found? {
-                if findings.iter().all(|known| known.reason != finding.reason) {
-                    findings.push(finding);
-                }
-            }
-        }
-        Ok(findings)
-    }
-
     /// Keeps the connections to all primaries, those of a new map too.
     async fn keep_up(&self, events: Arc<dyn Events>) {
         let mut running = FuturesUnordered::new();
@@ -305,6 +288,13 @@ impl RedisCluster {
                 () = sleep(pause) => drop(self.ask_for_map().await),
             }
         }
+    }
+}
+
+#[async_trait]
+impl Backend for RedisCluster {
+    fn profile(&self) -> Profile {
+        Profile::REDIS
     }
 
     async fn acquire(&self, request: &Attempt) -> Result<Acquired, BackendError> {
@@ -349,14 +339,24 @@ impl RedisCluster {
         self.at_owner(key, move |node| async move { node.mark(key, new).await })
             .await
     }
-}
 
-impl Backend for RedisCluster {
-    fn profile(&self) -> Profile {
-        Profile::REDIS
+    /// The findings of all nodes, each reason once.
+    async fn check(&self) -> Result<Vec<Finding>, BackendError> {
+        self.ask_for_map().await?;
+        let nodes: Vec<Arc<Redis>> = self.map.lock().nodes().values().cloned().collect();
+        let checked = join_all(nodes.iter().map(|node| node.check_server())).await;
+        let mut findings: Vec<Finding> = Vec::new();
+        let probe = self.owner(self.names.slot(PROBE_KEY)).await?;
+        let probed = probe.check_rights().await?;
+        for found in checked.into_iter().chain([Ok(probed)]) {
+            for finding in found? {
+                if findings.iter().all(|known| known.reason != finding.reason) {
+                    findings.push(finding);
+                }
+            }
+        }
+        Ok(findings)
     }
-
-    forward_calls!();
 
     fn disconnect(&self) -> bool {
         self.map

@@ -19,6 +19,8 @@
 
 use std::{future::Future, pin::Pin, sync::Arc, time::Duration};
 
+use async_trait::async_trait;
+
 pub use crate::profile::{Class, Profile};
 pub use error::{BackendError, Category, Outcome, Retry};
 
@@ -31,10 +33,8 @@ use crate::{
 
 mod error;
 
-/// A future that a [`Backend`] returns.
-pub type BackendFuture<'a, T> = Pin<Box<dyn Future<Output = Result<T, BackendError>> + Send + 'a>>;
-
 /// A lock service, bound to one scope (namespace and policy, or prefix) that separates its keys from those of others.
+#[async_trait]
 pub trait Backend: Send + Sync + 'static {
     /// The backend's properties. They are constant.
     fn profile(&self) -> Profile;
@@ -49,15 +49,15 @@ pub trait Backend: Send + Sync + 'static {
     ///
     /// The grant's token is larger than every token granted before it for this key, also across restarts, expiry and
     /// loss of the server's memory (as far as [`Class`] promises).
-    fn acquire<'a>(&'a self, request: &'a Attempt) -> BackendFuture<'a, Acquired>;
+    async fn acquire(&self, request: &Attempt) -> Result<Acquired, BackendError>;
 
     /// Extends a hold to `ttl` from now if it still belongs to this id, and otherwise answers [`Renewed::NotOwner`]. It
     /// never acquires a free key, because a hold that ended stays ended.
-    fn renew<'a>(&'a self, request: &'a RenewRequest) -> BackendFuture<'a, Renewed>;
+    async fn renew(&self, request: &RenewRequest) -> Result<Renewed, BackendError>;
 
     /// Releases a hold (compare-and-delete by id), notifies the next waiter in the queue, and makes the attempt
     /// [`ReleaseRequest::next`], in the same round trip where the server allows it.
-    fn release<'a>(&'a self, request: &'a ReleaseRequest) -> BackendFuture<'a, Released>;
+    async fn release(&self, request: &ReleaseRequest) -> Result<Released, BackendError>;
 
     /// Removes what an attempt may have left at the backend: a hold whose grant was not confirmed, or a place in the
     /// queue.
@@ -65,25 +65,25 @@ pub trait Backend: Send + Sync + 'static {
     /// [`Abandoned::Settled`] promises more than that neither exists now: *no earlier call of this id that is still in
     /// flight can take effect later* (because of a tombstone, the order of one connection, or the end of a session). A
     /// backend that cannot promise this answers [`Abandoned::Unsettled`], and is asked again until the ttl has passed.
-    fn abandon<'a>(&'a self, request: &'a AbandonRequest) -> BackendFuture<'a, Abandoned>;
+    async fn abandon(&self, request: &AbandonRequest) -> Result<Abandoned, BackendError>;
 
     /// Reads the holders of a key and the number of waiters, as the backend knows them.
-    fn inspect<'a>(&'a self, key: &'a Key) -> BackendFuture<'a, Inspection>;
+    async fn inspect(&self, key: &Key) -> Result<Inspection, BackendError>;
 
     /// Checks that `token` is at least the highest that was ever presented here for `key`, and remembers the highest,
     /// in one atomic step that all sidecars of the scope share.
-    fn fence<'a>(&'a self, key: &'a Key, token: FencingToken) -> BackendFuture<'a, FenceVerdict>;
+    async fn fence(&self, key: &Key, token: FencingToken) -> Result<FenceVerdict, BackendError>;
 
     /// Answers the mark of a key, if it has one whose time has not passed. The answer reflects every mark that was answered before.
     ///
     /// With `new`, it first writes that mark, in one atomic step with the check that [`NewMark::hold`] still holds the key. So the
     /// next holder sees the mark, or the mark is never written. No other call reads or changes marks.
-    fn mark<'a>(&'a self, key: &'a Key, new: Option<NewMark>) -> BackendFuture<'a, Option<Mark>>;
+    async fn mark(&self, key: &Key, new: Option<NewMark>) -> Result<Option<Mark>, BackendError>;
 
     /// Checks the server and its configuration. Returns what is unsafe there, or an error if the server cannot be
     /// reached. Called at start, after a reconnect and periodically. While a fatal finding persists, `acquire` fails
     /// with [`Category::Unsafe`].
-    fn check(&self) -> BackendFuture<'_, Vec<Finding>>;
+    async fn check(&self) -> Result<Vec<Finding>, BackendError>;
 
     /// Applies the policy's new default and longest ttl. Existing holds and calls in flight keep theirs. The default
     /// does nothing, for backends that derive nothing from these times.

@@ -366,7 +366,10 @@ impl Events for Recorder {
 }
 
 /// Expects an answer in time that is not an error.
-pub(crate) async fn answer<T>(call: &str, future: pawl_lock::backend::BackendFuture<'_, T>) -> T {
+pub(crate) async fn answer<T>(
+    call: &str,
+    future: impl Future<Output = Result<T, pawl_lock::BackendError>>,
+) -> T {
     let answered = tokio::time::timeout(PATIENCE, future).await;
     answered
         .unwrap_or_else(|_| panic!("{call} was not answered"))

@@ -1,8 +1,7 @@
 //! Inspection of keys and policies, and fences.
 
 use pawl_lock::{
-    BackendError, BackendToken, FencingToken, Instant, Key,
-    backend::{BackendFuture, FenceVerdict},
+    BackendError, BackendToken, FencingToken, Instant, Key, backend::FenceVerdict,
     token::LEASES_PER_HOLD,
 };
 
@@ -132,7 +131,7 @@ impl Engine {
         &self,
         service: &Service,
         operation: Operation,
-        call: BackendFuture<'_, T>,
+        call: impl Future<Output = Result<T, BackendError>>,
     ) -> Result<T, EngineError> {
         service.note_use();
         let start = self.clock().now();

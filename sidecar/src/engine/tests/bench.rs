@@ -24,9 +24,9 @@ use pawl_kit::{
 use pawl_lock::{
     Backend, BackendError, FencingToken, Key, Owner,
     backend::{
-        AbandonRequest, Abandoned, Acquired, Attempt, BackendFuture, Category, Events,
-        FenceVerdict, Finding, Inspection, Mark, NewMark, Outcome, Profile, ReleaseRequest,
-        Released, RenewRequest, Renewed,
+        AbandonRequest, Abandoned, Acquired, Attempt, Category, Events, FenceVerdict, Finding,
+        Inspection, Mark, NewMark, Outcome, Profile, ReleaseRequest, Released, RenewRequest,
+        Renewed,
     },
 };
 use prometheus::{Registry, TextEncoder};
@@ -107,11 +107,11 @@ impl Script {
         self.calls[operation as usize].load(Ordering::Relaxed)
     }
 
-    fn play<'a, T: Send + 'a>(
+    async fn play<T>(
         &self,
         operation: Operation,
-        call: impl FnOnce() -> BackendFuture<'a, T> + Send + 'a,
-    ) -> BackendFuture<'a, T> {
+        call: impl Future<Output = Result<T, BackendError>>,
+    ) -> Result<T, BackendError> {
         self.calls[operation as usize].fetch_add(1, Ordering::Relaxed);
         let answer = self
             .answers
@@ -120,19 +120,18 @@ impl Script {
             .get(operation.as_str())
             .cloned();
         match answer.unwrap_or_default() {
-            Answer::Pass => call(),
-            Answer::Silence => Box::pin(std::future::pending()),
-            Answer::Late(gate) => Box::pin(async move {
+            Answer::Pass => call.await,
+            Answer::Silence => std::future::pending().await,
+            Answer::Late(gate) => {
                 gate.passed().await;
-                call().await
-            }),
-            Answer::Swallow => Box::pin(async move {
-                let _ = call().await;
+                call.await
+            }
+            Answer::Swallow => {
+                let _ = call.await;
                 std::future::pending().await
-            }),
+            }
             Answer::Fail(category, outcome) => {
-                let error = BackendError::new(category, outcome, "scripted");
-                Box::pin(std::future::ready(Err(error)))
+                Err(BackendError::new(category, outcome, "scripted"))
             }
         }
     }
@@ -143,42 +142,52 @@ struct Scripted {
     memory: Arc<Memory>,
 }
 
+#[async_trait::async_trait]
 impl Backend for Scripted {
     fn profile(&self) -> Profile {
         self.memory.profile()
     }
-    fn acquire<'a>(&'a self, request: &'a Attempt) -> BackendFuture<'a, Acquired> {
+    async fn acquire(&self, request: &Attempt) -> Result<Acquired, BackendError> {
         self.script
-            .play(Operation::Acquire, || self.memory.acquire(request))
+            .play(Operation::Acquire, self.memory.acquire(request))
+            .await
     }
-    fn renew<'a>(&'a self, request: &'a RenewRequest) -> BackendFuture<'a, Renewed> {
+    async fn renew(&self, request: &RenewRequest) -> Result<Renewed, BackendError> {
         self.script
-            .play(Operation::Renew, || self.memory.renew(request))
+            .play(Operation::Renew, self.memory.renew(request))
+            .await
     }
-    fn release<'a>(&'a self, request: &'a ReleaseRequest) -> BackendFuture<'a, Released> {
+    async fn release(&self, request: &ReleaseRequest) -> Result<Released, BackendError> {
         self.script
-            .play(Operation::Release, || self.memory.release(request))
+            .play(Operation::Release, self.memory.release(request))
+            .await
     }
-    fn abandon<'a>(&'a self, request: &'a AbandonRequest) -> BackendFuture<'a, Abandoned> {
+    async fn abandon(&self, request: &AbandonRequest) -> Result<Abandoned, BackendError> {
         self.script
-            .play(Operation::Abandon, || self.memory.abandon(request))
+            .play(Operation::Abandon, self.memory.abandon(request))
+            .await
     }
-    fn inspect<'a>(&'a self, key: &'a Key) -> BackendFuture<'a, Inspection> {
+    async fn inspect(&self, key: &Key) -> Result<Inspection, BackendError> {
         self.script
-            .play(Operation::Inspect, || self.memory.inspect(key))
+            .play(Operation::Inspect, self.memory.inspect(key))
+            .await
     }
-    fn fence<'a>(&'a self, key: &'a Key, token: FencingToken) -> BackendFuture<'a, FenceVerdict> {
+    async fn fence(&self, key: &Key, token: FencingToken) -> Result<FenceVerdict, BackendError> {
         self.script
-            .play(Operation::Fence, move || self.memory.fence(key, token))
+            .play(Operation::Fence, self.memory.fence(key, token))
+            .await
     }
-    fn mark<'a>(&'a self, key: &'a Key, new: Option<NewMark>) -> BackendFuture<'a, Option<Mark>> {
+    async fn mark(&self, key: &Key, new: Option<NewMark>) -> Result<Option<Mark>, BackendError> {
         self.script
-            .play(Operation::Mark, move || self.memory.mark(key, new))
+            .play(Operation::Mark, self.memory.mark(key, new))
+            .await
     }
-    fn check(&self) -> BackendFuture<'_, Vec<Finding>> {
+    async fn check(&self) -> Result<Vec<Finding>, BackendError> {
         let findings = self.script.findings.lock().unwrap().clone();
-        let checked = self.script.play(Operation::Check, || self.memory.check());
-        Box::pin(async move { checked.await.map(|_| findings) })
+        self.script
+            .play(Operation::Check, self.memory.check())
+            .await?;
+        Ok(findings)
     }
     fn run(self: Arc<Self>, events: Arc<dyn Events>) -> Pin<Box<dyn Future<Output = ()> + Send>> {
         Arc::clone(&self.memory).run(events)
