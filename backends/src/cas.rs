@@ -44,7 +44,7 @@ use super::sink::EventSubscription;
 use cache::{Cache, Decided, Moment, Snapshot};
 use store::{Name, Put, Store, Stored, Written};
 
-pub(super) mod cache;
+mod cache;
 pub(super) mod floor;
 mod renew;
 pub(super) mod server_clock;

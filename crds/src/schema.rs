@@ -4,7 +4,7 @@ use schemars::Schema;
 use schemars::transform::transform_subschemas;
 use serde_json::{Map, Value, json};
 
-use crate::rule::{RULES, Rule};
+use crate::rule::{Rule, registry::RULES};
 
 /// Converts the schema of `spec`, and adds the rules to the objects that they belong to.
 pub(crate) fn spec(schema: &mut Schema) {

@@ -39,7 +39,7 @@ pub fn validate(document: &Value) -> Result<LockPolicy, Vec<Violation>> {
     let unreadable = |error: serde_json::Error| vec![Violation::new("", error.to_string())];
     let spec = serde_json::from_value(fields["spec"].take()).map_err(unreadable)?;
     // The types have filled in the defaults, which the rules expect.
-    let broken = rule::violations(&serde_json::to_value(&spec).map_err(unreadable)?);
+    let broken = rule::registry::violations(&serde_json::to_value(&spec).map_err(unreadable)?);
     if !broken.is_empty() {
         return Err(broken);
     }

@@ -20,6 +20,7 @@
 //!   has expired.
 
 pub mod apply;
+mod context;
 mod controller;
 mod deliver;
 pub mod dereference;

@@ -51,6 +51,7 @@ mod call;
 mod ended;
 mod ending;
 mod error;
+mod executor;
 mod find;
 mod grant;
 mod handle;

@@ -20,8 +20,8 @@ use pawl_lock::{
 use tokio::sync::Notify;
 
 use super::{
-    store::{Name, Stored},
-    watches::{NEVER, Watch, Watches},
+    store::{Name, Stored, Watch, Watcher},
+    watches::{NEVER, Watches},
 };
 use crate::sink::EventSink;
 
@@ -34,7 +34,7 @@ const HELD: Duration = Duration::from_millis(20);
 const UNUSED: Duration = Duration::from_secs(5);
 
 /// The records of one scope that this process knows.
-pub struct Cache {
+pub(super) struct Cache {
     pub(super) clock: Clock,
     pub(super) sink: Arc<EventSink>,
     /// Random numbers, which a simulation repeats.
@@ -207,19 +207,6 @@ impl Cache {
         }
     }
 
-    /// Forgets all records, because changes may have been missed. Their watches begin anew.
-    pub(crate) fn forget(&self) {
-        self.invalidate_all();
-        self.state().watches.begin_anew();
-        self.watches.notify_one();
-        self.resync();
-    }
-
-    /// Has every slot ask again, because a change may have been missed.
-    pub(crate) fn resync(&self) {
-        self.sink.send(BackendEvent::Resync);
-    }
-
     /// Notes an attempt before it asks for a place, because the key may be given to it before the answer arrives.
     pub(super) fn asks(&self, request: &Attempt) {
         let mut state = self.state();
@@ -361,7 +348,7 @@ impl Cache {
     }
 
     /// Changes the pulses.
-    pub(crate) fn pulses<T>(&self, act: impl FnOnce(&mut Pulses) -> T) -> T {
+    pub(super) fn pulses<T>(&self, act: impl FnOnce(&mut Pulses) -> T) -> T {
         act(&mut self.state().pulses)
     }
 
@@ -402,66 +389,6 @@ impl Cache {
         }
     }
 
-    /// The next watch that begins or ends. Cancel safe.
-    pub(crate) async fn next_watch(&self) -> Watch {
-        loop {
-            // A notification since the last one is kept, so none is missed.
-            let changed = self.watches.notified();
-            let next = {
-                let mut state = self.state();
-                match state.watches.take(self.clock.now()) {
-                    Some((name, true)) => {
-                        let version = state.version(&name);
-                        return Watch::Begin(name, version);
-                    }
-                    Some((name, false)) => return Watch::End(name),
-                    None => state.watches.next(),
-                }
-            };
-            match next {
-                Some(at) => tokio::select! {
-                    () = self.clock.sleep_until(at) => {}
-                    () = changed => {}
-                },
-                None => changed.await,
-            }
-        }
-    }
-
-    /// Takes a change that a watch reports: the new record, or `None` if it was deleted.
-    pub(crate) fn changed(&self, name: &Name, stored: Option<Stored>, wall: i64) {
-        let key = match (name, &stored) {
-            (Name::Lock(key), _) => key,
-            (Name::Pulse(id), Some(stored)) if self.is_wanted(name) => {
-                if let Err(error) = self.saw_pulse(*id, stored) {
-                    tracing::debug!(%error, "a pulse cannot be read");
-                }
-                return;
-            }
-            _ => return,
-        };
-        let known = stored
-            .map(|stored| Snapshot::parse(key, &stored))
-            .transpose();
-        let Ok(known) = known else {
-            // The next call reads the record, and reports the error.
-            self.invalidate(key);
-            self.sink.send(BackendEvent::Turn { key: key.clone() });
-            return;
-        };
-        let now = self.clock.now();
-        let moment = Moment {
-            now,
-            wall,
-            floor: 0,
-            pace: Duration::ZERO,
-        };
-        let events = self.state().changed(key, known, moment);
-        for event in events {
-            self.sink.send(event);
-        }
-    }
-
     /// Plans the watch of a key's record after its use has changed.
     fn plan(&self, state: &mut Cached, key: &Key) {
         if !self.has_watches {
@@ -495,6 +422,81 @@ impl Cache {
 
     fn state(&self) -> MutexGuard<'_, Cached> {
         self.state.lock()
+    }
+}
+
+impl Watcher for Cache {
+    async fn next_watch(&self) -> Watch {
+        loop {
+            // A notification since the last one is kept, so none is missed.
+            let changed = self.watches.notified();
+            let next = {
+                let mut state = self.state();
+                match state.watches.take(self.clock.now()) {
+                    Some((name, true)) => {
+                        let version = state.version(&name);
+                        return Watch::Begin(name, version);
+                    }
+                    Some((name, false)) => return Watch::End(name),
+                    None => state.watches.next(),
+                }
+            };
+            match next {
+                Some(at) => tokio::select! {
+                    () = self.clock.sleep_until(at) => {}
+                    () = changed => {}
+                },
+                None => changed.await,
+            }
+        }
+    }
+
+    fn changed(&self, name: &Name, stored: Option<Stored>, wall: i64) {
+        let key = match (name, &stored) {
+            (Name::Lock(key), _) => key,
+            (Name::Pulse(id), Some(stored)) if self.is_wanted(name) => {
+                if let Err(error) = self.saw_pulse(*id, stored) {
+                    tracing::debug!(%error, "a pulse cannot be read");
+                }
+                return;
+            }
+            _ => return,
+        };
+        let known = stored
+            .map(|stored| Snapshot::parse(key, &stored))
+            .transpose();
+        let Ok(known) = known else {
+            // The next call reads the record, and reports the error.
+            self.invalidate(key);
+            self.sink.send(BackendEvent::Turn { key: key.clone() });
+            return;
+        };
+        let now = self.clock.now();
+        let moment = Moment {
+            now,
+            wall,
+            floor: 0,
+            pace: Duration::ZERO,
+        };
+        let events = self.state().changed(key, known, moment);
+        for event in events {
+            self.sink.send(event);
+        }
+    }
+
+    fn forget(&self) {
+        self.invalidate_all();
+        self.state().watches.begin_anew();
+        self.watches.notify_one();
+        self.resync();
+    }
+
+    fn resync(&self) {
+        self.sink.send(BackendEvent::Resync);
+    }
+
+    fn own_pulses(&self, now: Instant) -> Vec<(PulseId, Duration)> {
+        self.state().pulses.beating(now)
     }
 }
 

@@ -3,13 +3,12 @@
 use std::{future::Future, time::Duration};
 
 use pawl_lock::{
-    BackendError, Key, Ttl,
+    BackendError, Instant, Key, Ttl,
     backend::{Finding, Profile},
     record::{Fence, Form as _, Record, Version, pulse::PulseId},
 };
 use sha2::{Digest as _, Sha256};
 
-use super::cache::Cache;
 use crate::Scope;
 
 pub mod bucket;
@@ -153,6 +152,33 @@ pub enum Written {
     Changed,
 }
 
+/// A change of the watched records.
+#[derive(Debug)]
+pub enum Watch {
+    /// Report the changes of this record after this version. Without one, read the record first and report it.
+    Begin(Name, Option<Version>),
+    /// Report no more changes of it.
+    End(Name),
+}
+
+/// The consumer of [`Store::watch`]. It chooses the records to watch, and receives their changes.
+pub trait Watcher: Sync {
+    /// Waits for the next watch to start or stop. Cancel safe.
+    fn next_watch(&self) -> impl Future<Output = Watch> + Send;
+
+    /// Reports a record's new value, or `None` if it was deleted. `wall` is [`Store::wall`].
+    fn changed(&self, name: &Name, stored: Option<Stored>, wall: i64);
+
+    /// Reports that all watches ended and changes may have been missed. They are requested again.
+    fn forget(&self);
+
+    /// Reports that a change may have been missed, although the watches continue.
+    fn resync(&self);
+
+    /// This process's heartbeats that are being renewed at `now`, each with its ttl.
+    fn own_pulses(&self, now: Instant) -> Vec<(PulseId, Duration)>;
+}
+
 /// A server with small records.
 ///
 /// # Rules
@@ -188,7 +214,7 @@ pub trait Store: Send + Sync + 'static {
         let _ = ttl;
     }
 
-    /// Whether a watch reports each change of this record, or else its own end by [`Cache::forget`]. Otherwise the record of a hold
+    /// Whether a watch reports each change of this record, or else its own end by [`Watcher::forget`]. Otherwise the record of a hold
     /// is read now and then.
     fn misses_no_change(&self, name: &Name) -> bool {
         let _ = name;
@@ -215,8 +241,8 @@ pub trait Store: Send + Sync + 'static {
     /// [`Store::floor`] or any request has succeeded.
     fn wall(&self) -> i64;
 
-    /// Reports the changes of the records that [`Cache::next_watch`] names to [`Cache::changed`]. Ends only when it is dropped.
-    fn watch(&self, cache: &Cache) -> impl Future<Output = ()> + Send;
+    /// Reports the changes of the records that [`Watcher::next_watch`] names to [`Watcher::changed`]. Ends only when it is dropped.
+    fn watch(&self, watcher: &impl Watcher) -> impl Future<Output = ()> + Send;
 
     /// Reads the first page of the records, or the one that [`Page::next`] names.
     fn list(&self, from: Option<String>)

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeSet, HashMap};
 
-use pawl_lock::{BackendError, Instant, backend::Category, record::Version};
+use pawl_lock::{BackendError, Instant, backend::Category};
 
 use super::store::Name;
 use crate::connection::backoff;
@@ -15,15 +15,6 @@ pub(crate) async fn pause(failures: &mut u32, ended: Result<(), BackendError>) {
     let category = error.map_or(Category::Connection, |error| error.category());
     tokio::time::sleep(backoff::after(*failures, category)).await;
     *failures = failures.saturating_add(1);
-}
-
-/// A change of the watched records.
-#[derive(Debug)]
-pub(crate) enum Watch {
-    /// Report the changes of this record after this version. Without one, read the record first and report it.
-    Begin(Name, Option<Version>),
-    /// Report no more changes of it.
-    End(Name),
 }
 
 /// The records that are watched, or will be.

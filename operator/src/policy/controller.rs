@@ -3,7 +3,7 @@
 //! They deduplicate requests, never work on the same object twice at the same time, and requeue an object after the pause
 //! that its last run returned.
 
-use std::{collections::HashMap, future::ready, sync::Arc, time::Duration};
+use std::{future::ready, sync::Arc, time::Duration};
 
 use futures::{SinkExt as _, Stream, StreamExt as _, channel::mpsc, stream};
 use k8s_openapi::api::core::v1::{ConfigMap, Pod};
@@ -13,7 +13,6 @@ use kube::{
         self,
         controller::Config,
         reflector::{ObjectRef, Store},
-        watcher::DefaultBackoff,
     },
 };
 use parking_lot::Mutex;
@@ -22,6 +21,7 @@ use pawl_kit::{admin::Readiness, clock::Clock};
 use super::{
     ObservedPolicy,
     apply::Writer,
+    context::Context,
     fetch::Fetch,
     pod,
     reconcile::{reconcile, retry},
@@ -58,22 +58,6 @@ pub struct Controller {
     pub metrics: Metrics,
     /// Shows the watches that fail.
     pub readiness: Readiness,
-}
-
-/// State that all reconciles share. It is created again each time this replica becomes the leader.
-pub(super) struct Context {
-    pub(super) policies: Store<ObservedPolicy>,
-    pub(super) config_maps: Store<ConfigMap>,
-    pub(super) pods: Store<Pod>,
-    pub(super) sidecars: Mutex<Sidecars>,
-    /// The backoff of each policy whose last reconcile failed.
-    pub(super) backoffs: Mutex<HashMap<ObjectRef<ObservedPolicy>, DefaultBackoff>>,
-    pub(super) fetch: Fetch,
-    pub(super) writer: Writer,
-    pub(super) clock: Clock,
-    pub(super) metrics: Metrics,
-    /// Takes the pods whose sidecars have reported something new.
-    pub(super) reported: mpsc::Sender<Vec<Arc<Pod>>>,
 }
 
 impl Controller {

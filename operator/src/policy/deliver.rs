@@ -9,7 +9,7 @@ use pawl_crds::LockPolicy;
 use super::{
     ObservedPolicy,
     apply::{ApplyError, Basis},
-    controller::Context,
+    context::Context,
     handover::{Handover, Holders, decide},
     record::{self, Record},
     render,

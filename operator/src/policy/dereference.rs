@@ -7,7 +7,7 @@ use kube::{ResourceExt as _, runtime::reflector::ObjectRef};
 
 use super::{
     ObservedPolicy,
-    controller::Context,
+    context::Context,
     handover::Holders,
     pod::{self, PodState},
     render,

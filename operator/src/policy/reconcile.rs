@@ -9,7 +9,7 @@ use rand::RngExt as _;
 use super::{
     ObservedPolicy,
     apply::ApplyError,
-    controller::Context,
+    context::Context,
     deliver::deliver,
     events,
     status::{self, Delivery},

@@ -8,7 +8,7 @@ use prometheus::IntGauge;
 
 use super::{
     apply::Basis,
-    controller::Context,
+    context::Context,
     pod::{self, PodState},
     record::{self, Record},
 };

@@ -13,7 +13,7 @@ use pawl_crds::names::annotations;
 use rand::RngExt as _;
 
 use super::{
-    controller::Context,
+    context::Context,
     pod::{self, PodState},
     render,
     report::{Report, ServingState},

@@ -1,5 +1,7 @@
-//! Backend calls in flight. A call has a waker of its own, so it is polled only when it can go on, and no timer: the
-//! engine's task wakes for the first timeout.
+//! The table of backend calls in flight.
+//!
+//! Each call has its own waker, so it is polled only when it can make progress. It has no timer:
+//! the driver wakes up for the earliest timeout.
 
 use std::{
     collections::BTreeMap,
@@ -10,39 +12,34 @@ use std::{
         atomic::{AtomicBool, Ordering},
     },
     task::{Context, Poll, Wake, Waker},
-    time::Duration,
 };
 
 use futures::future::{FutureExt, LocalBoxFuture};
 use pawl_lock::{
     Backend, BackendError, Instant,
-    backend::Renewed,
-    slot::{Call, CallAnswer, CallId, Event},
+    slot::{Call, CallAnswer, CallId},
 };
 use tokio::task::coop::unconstrained;
 
-use super::{SlotId, mailbox::Bell, service::Service, state::EngineState};
+use super::{SlotId, mailbox::Bell, service::Service};
 use crate::metrics::Operation;
-
-/// The calls that are polled in one turn, before other tasks of the thread run.
-const POLLS_PER_TURN: usize = 128;
 
 /// When a call times out, and a number that no other call has.
 pub(super) type CallKey = (Instant, u64);
 
 /// The calls in flight, in the order of their timeouts.
-#[derive(Default)]
 pub(super) struct Calls {
     in_flight: BTreeMap<CallKey, InFlight>,
     made: u64,
+    bell: Arc<Bell>,
 }
 
-struct InFlight {
-    slot: SlotId,
-    id: CallId,
-    service: Rc<Service>,
-    operation: Operation,
-    start: Instant,
+pub(super) struct InFlight {
+    pub(super) slot: SlotId,
+    pub(super) id: CallId,
+    pub(super) service: Rc<Service>,
+    pub(super) operation: Operation,
+    pub(super) start: Instant,
     answer: LocalBoxFuture<'static, CallAnswer>,
     /// Makes an answer of the call's kind from an error.
     failed: fn(BackendError) -> CallAnswer,
@@ -57,6 +54,61 @@ struct CallWaker {
 }
 
 impl Calls {
+    pub(super) const fn new(bell: Arc<Bell>) -> Self {
+        Self {
+            in_flight: BTreeMap::new(),
+            made: 0,
+            bell,
+        }
+    }
+
+    /// Prepares a call that times out at `deadline`. Nothing is sent before it is polled.
+    pub(super) fn prepare(
+        &mut self,
+        (slot, id): (SlotId, CallId),
+        service: &Rc<Service>,
+        call: Call,
+        now: Instant,
+        deadline: Instant,
+    ) -> InFlight {
+        let (operation, failed): (_, fn(_) -> _) = match call {
+            Call::Acquire(_) => (Operation::Acquire, |error| CallAnswer::Acquire(Err(error))),
+            Call::Renew(_) => (Operation::Renew, |error| CallAnswer::Renew(Err(error))),
+            Call::Release(_) => (Operation::Release, |error| CallAnswer::Release(Err(error))),
+            Call::Abandon(_) => (Operation::Abandon, |error| CallAnswer::Abandon(Err(error))),
+        };
+        let backend = Arc::clone(&service.backend.backend);
+        self.made += 1;
+
+        InFlight {
+            slot,
+            id,
+            service: Rc::clone(service),
+            operation,
+            start: now,
+            // Otherwise a task that has used up its budget would take an answer that is there for a timeout.
+            answer: unconstrained(ask(backend, call)).boxed_local(),
+            failed,
+            waker: Arc::new(CallWaker {
+                key: (deadline, self.made),
+                is_listed: AtomicBool::new(false),
+                bell: Arc::clone(&self.bell),
+            }),
+        }
+    }
+
+    pub(super) fn insert(&mut self, call: InFlight) {
+        self.in_flight.insert(call.waker.key, call);
+    }
+
+    pub(super) fn get_mut(&mut self, key: CallKey) -> Option<&mut InFlight> {
+        self.in_flight.get_mut(&key)
+    }
+
+    pub(super) fn remove(&mut self, key: CallKey) -> Option<InFlight> {
+        self.in_flight.remove(&key)
+    }
+
     pub(super) fn len(&self) -> usize {
         self.in_flight.len()
     }
@@ -67,108 +119,13 @@ impl Calls {
     }
 }
 
-impl EngineState {
-    /// Starts a call. A backend that needs no server answers in this same step.
-    pub(super) fn call(
-        &mut self,
-        now: Instant,
-        slot: SlotId,
-        id: CallId,
-        call: Call,
-        limit: Duration,
-    ) {
-        let Some(entry) = self.slots.get(slot) else {
-            return;
-        };
-        self.calls.made += 1;
-        let key = (now.saturating_add(limit), self.calls.made);
-        let (operation, failed): (_, fn(_) -> _) = match call {
-            Call::Acquire(_) => (Operation::Acquire, |error| CallAnswer::Acquire(Err(error))),
-            Call::Renew(_) => (Operation::Renew, |error| CallAnswer::Renew(Err(error))),
-            Call::Release(_) => (Operation::Release, |error| CallAnswer::Release(Err(error))),
-            Call::Abandon(_) => (Operation::Abandon, |error| CallAnswer::Abandon(Err(error))),
-        };
-        let backend = Arc::clone(&entry.service.backend.backend);
-        let mut call = InFlight {
-            slot,
-            id,
-            service: Rc::clone(&entry.service),
-            operation,
-            start: now,
-            // Otherwise a task that has used up its budget would take an answer that is there for a timeout.
-            answer: unconstrained(ask(backend, call)).boxed_local(),
-            failed,
-            waker: Arc::new(CallWaker {
-                key,
-                is_listed: AtomicBool::new(false),
-                bell: Arc::clone(&self.bell),
-            }),
-        };
-        if let Poll::Ready(answer) = call.poll() {
-            self.answered(now, &call, answer);
-        } else {
-            self.calls.in_flight.insert(key, call);
-            self.timers.wake_by(key.0);
-        }
-    }
-
-    /// Polls the calls that were woken or have reached their timeout, and settles their answers. A timeout has an unknown
-    /// outcome. Returns the instant of the last answer, or `now`.
-    pub(super) fn poll_calls(&mut self, mut now: Instant) -> Instant {
-        for _ in 0..POLLS_PER_TURN {
-            let overdue = self.calls.first().filter(|(end, _)| *end <= now);
-            let Some(key) = overdue.or_else(|| self.bell.calls.lock().pop_front()) else {
-                return now;
-            };
-            let Some(call) = self.calls.in_flight.get_mut(&key) else {
-                continue;
-            };
-            let answer = match call.poll() {
-                Poll::Ready(answer) => answer,
-                Poll::Pending if overdue.is_some() => (call.failed)(BackendError::timeout()),
-                Poll::Pending => continue,
-            };
-            now = self.clock.now();
-            if let Some(call) = self.calls.in_flight.remove(&key) {
-                self.answered(now, &call, answer);
-            }
-            self.settle(now);
-        }
-        self.bell.engine.wake();
-        now
-    }
-
-    /// Counts a call, and lists its answer for its slot. If it failed, asks the keeper to check the backend: the keeper logs
-    /// the cause once, not for each call.
-    fn answered(&mut self, now: Instant, call: &InFlight, answer: CallAnswer) {
-        let service = &call.service;
-        let error = match &answer {
-            CallAnswer::Acquire(Err(error))
-            | CallAnswer::Renew(Err(error))
-            | CallAnswer::Release(Err(error))
-            | CallAnswer::Abandon(Err(error)) => Some(error.category()),
-            _ => None,
-        };
-        let took = now.saturating_since(call.start);
-        service.metrics.called(call.operation, took, error);
-        if let CallAnswer::Renew(result) = &answer {
-            service.metrics.renewed(match result {
-                Ok(Renewed::Extended { .. }) => "extended",
-                Ok(Renewed::NotOwner) => "not_owner",
-                Err(_) => "error",
-            });
-        }
-        let was_ready = service.health.borrow().is_ready() != Some(false);
-        if error.is_some() == was_ready {
-            service.check_now.notify_one();
-        }
-        let (slot, call) = (call.slot, call.id);
-        self.slots.push(slot, Event::CallAnswer { call, answer });
-    }
-}
-
 impl InFlight {
-    fn poll(&mut self) -> Poll<CallAnswer> {
+    /// The response that reports this call's timeout.
+    pub(super) fn timed_out(&self) -> CallAnswer {
+        (self.failed)(BackendError::timeout())
+    }
+
+    pub(super) fn poll(&mut self) -> Poll<CallAnswer> {
         // Reset before the poll, so that a wake-up during it lists the call again.
         self.waker.is_listed.swap(false, Ordering::AcqRel);
         let waker = Waker::from(Arc::clone(&self.waker));

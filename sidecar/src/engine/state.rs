@@ -59,7 +59,7 @@ impl EngineState {
             leases: Leases::default(),
             slots: Slots::new(limits.keys, Arc::clone(&bell)),
             timers: Timers::new(Arc::clone(&bell)),
-            calls: Calls::default(),
+            calls: Calls::new(Arc::clone(&bell)),
             bound: FuturesUnordered::new(),
             opened: Vec::new(),
             stage: Stage::Serving,

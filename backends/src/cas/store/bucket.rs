@@ -20,7 +20,7 @@ use tokio::sync::OnceCell;
 use super::{Name, Page, Put, Store, Stored, Written};
 use crate::{
     Login, Scope, Source,
-    cas::{Recorded, cache::Cache, floor::KnownFloor},
+    cas::{Recorded, floor::KnownFloor, store::Watcher},
     connection::backoff::FilesVersion,
 };
 use client::Client;
@@ -184,9 +184,9 @@ impl Store for BucketStore {
         self.client.server_clock.unix_millis()
     }
 
-    async fn watch(&self, cache: &Cache) {
+    async fn watch(&self, watcher: &impl Watcher) {
         loop {
-            cache.next_watch().await;
+            watcher.next_watch().await;
         }
     }
 

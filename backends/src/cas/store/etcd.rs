@@ -28,7 +28,7 @@ use tokio::time::timeout;
 
 use super::{Name, Page, Put, Store, Stored, Written};
 pub use crate::Login;
-use crate::cas::{Recorded, cache::Cache, server_clock::ServerClock, unreadable};
+use crate::cas::{Recorded, server_clock::ServerClock, store::Watcher, unreadable};
 use base::Base;
 pub use config::EtcdConfig;
 use connection::{Cluster, Connections, Link};
@@ -352,8 +352,8 @@ impl Store for EtcdStore {
         self.connections.dial().server_clock.unix_millis()
     }
 
-    async fn watch(&self, cache: &Cache) {
-        self.keep_watching(cache).await;
+    async fn watch(&self, watcher: &impl Watcher) {
+        self.keep_watching(watcher).await;
     }
 
     async fn list(&self, from: Option<String>) -> Result<Page, BackendError> {

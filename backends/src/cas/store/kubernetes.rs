@@ -16,7 +16,7 @@ use serde_json::{Value, json};
 
 use super::{Name, Page, Put, Store, Stored, Written};
 use crate::{
-    cas::{Recorded, cache::Cache, floor::KnownFloor, server_clock::ServerClock},
+    cas::{Recorded, floor::KnownFloor, server_clock::ServerClock, store::Watcher},
     connection::link::Link,
 };
 pub use budget::Budget;
@@ -108,8 +108,8 @@ impl Store for KubernetesStore {
         self.server_clock.unix_millis()
     }
 
-    async fn watch(&self, cache: &Cache) {
-        self.keep_watching(cache).await;
+    async fn watch(&self, watcher: &impl Watcher) {
+        self.keep_watching(watcher).await;
     }
 
     async fn list(&self, from: Option<String>) -> Result<Page, BackendError> {

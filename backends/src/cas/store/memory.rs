@@ -26,7 +26,7 @@ use tokio::sync::broadcast::{self, error::RecvError};
 use super::{Name, Page, Put, Store, Stored, Written};
 use crate::{
     Scope,
-    cas::{Recorded, cache::Cache},
+    cas::{Recorded, store::Watcher},
 };
 
 /// The most fenced keys in one scope.
@@ -182,15 +182,15 @@ impl Store for Local {
         wall.saturating_add(i64::try_from(passed).unwrap_or(i64::MAX))
     }
 
-    async fn watch(&self, cache: &Cache) {
+    async fn watch(&self, watcher: &impl Watcher) {
         let mut changes = self.records.changes.subscribe();
         loop {
             match changes.recv().await {
                 Ok(name) => {
                     let stored = self.records.state.lock().get(&name, self.clock.now());
-                    cache.changed(&name, stored, self.wall());
+                    watcher.changed(&name, stored, self.wall());
                 }
-                Err(RecvError::Lagged(_)) => cache.forget(),
+                Err(RecvError::Lagged(_)) => watcher.forget(),
                 // The sender lives as long as this store.
                 Err(RecvError::Closed) => return,
             }

@@ -19,7 +19,12 @@ use pawl_lock::{
 use super::{Name, Page, Put, Store, Stored, Written};
 use crate::{
     Login, Scope, Source,
-    cas::{Recorded, cache::Cache, server_clock::ServerClock, watches, watches::Watch},
+    cas::{
+        Recorded,
+        server_clock::ServerClock,
+        store::{Watch, Watcher},
+        watches,
+    },
     connection::{
         backoff::FilesVersion,
         link::{Link, Open},
@@ -137,19 +142,23 @@ impl ZookeeperStore {
     }
 
     /// Reports changes until the connection ends. A watch reports one change, so it is set again with each read.
-    async fn watch_once(&self, cache: &Cache, failures: &mut u32) -> Result<(), BackendError> {
+    async fn watch_once(
+        &self,
+        watcher: &impl Watcher,
+        failures: &mut u32,
+    ) -> Result<(), BackendError> {
         let link = &*self.link.connection().await?;
         let mut changes = link.connection.changes.lock().await;
-        cache.forget();
+        watcher.forget();
         let (watched, mut reads) = (&self.watched, FuturesUnordered::new());
         let read = |name: Name| async move {
             let stored = self.read_after(link, Op::Watch, &name).await?;
-            cache.changed(&name, stored, self.wall());
+            watcher.changed(&name, stored, self.wall());
             Ok::<_, BackendError>(())
         };
         loop {
             tokio::select! {
-                watch = cache.next_watch(), if reads.len() < BATCH => match watch {
+                watch = watcher.next_watch(), if reads.len() < BATCH => match watch {
                     Watch::Begin(name, _) => {
                         watched.lock().insert(self.path(&name), name.clone());
                         reads.push(read(name));
@@ -249,10 +258,10 @@ impl Store for ZookeeperStore {
         self.link.dial().server_clock.unix_millis()
     }
 
-    async fn watch(&self, cache: &Cache) {
+    async fn watch(&self, watcher: &impl Watcher) {
         let mut failures = 0;
         loop {
-            let ended = self.watch_once(cache, &mut failures).await;
+            let ended = self.watch_once(watcher, &mut failures).await;
             self.watched.lock().clear();
             watches::pause(&mut failures, ended).await;
         }

@@ -10,6 +10,7 @@ use pawl_lock::{
 };
 
 use super::{costs::calm, world::Wire, *};
+use crate::cas::store::Watcher as _;
 use crate::cas::{
     Recorded,
     store::{Name, PACE, Store as _},

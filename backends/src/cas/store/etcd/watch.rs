@@ -19,10 +19,8 @@ use super::{
     session::Session,
 };
 use crate::cas::{
-    cache::Cache,
-    store::{Name, Store as _},
+    store::{Name, Store as _, Watch, Watcher},
     watches,
-    watches::Watch,
 };
 
 const WATCH: &str = "/etcdserverpb.Watch/Watch";
@@ -70,12 +68,12 @@ impl Watches {
 
 impl EtcdStore {
     /// Does not end.
-    pub(super) async fn keep_watching(&self, cache: &Cache) {
+    pub(super) async fn keep_watching(&self, watcher: &impl Watcher) {
         let mut failures = 0_u32;
         loop {
             let watched = async {
                 let session = self.session().await?;
-                self.watch_on(&session, cache, &mut failures).await
+                self.watch_on(&session, watcher, &mut failures).await
             };
             let ended = watched.await;
             watches::pause(&mut failures, ended).await;
@@ -86,7 +84,7 @@ impl EtcdStore {
     async fn watch_on(
         &self,
         session: &Session,
-        cache: &Cache,
+        watcher: &impl Watcher,
         failures: &mut u32,
     ) -> Result<(), BackendError> {
         let link = &session.link;
@@ -106,7 +104,7 @@ impl EtcdStore {
             }
             () = link.is_left() => return Err(errors::silent(&link.name())),
         };
-        cache.forget();
+        watcher.forget();
         let mut reads = FuturesUnordered::new();
         loop {
             tokio::select! {
@@ -125,9 +123,9 @@ impl EtcdStore {
                         let message = format!("etcd ended the watch: {}", change.cancel_reason);
                         return Err(errors::not_understood(&message));
                     }
-                    self.report(session, cache, change);
+                    self.report(session, watcher, change);
                 }
-                watch = cache.next_watch(), if reads.len() < MAX_READS => match watch {
+                watch = watcher.next_watch(), if reads.len() < MAX_READS => match watch {
                     Watch::Begin(name, version) => {
                         let known = version.and_then(|version| session.revision(&version));
                         let from = known.unwrap_or_else(|| self.trust.revision());
@@ -136,7 +134,7 @@ impl EtcdStore {
                         if known.is_none() {
                             reads.push(async move {
                                 let read = self.read(&name).await?;
-                                cache.changed(&name, read, self.wall());
+                                watcher.changed(&name, read, self.wall());
                                 Ok::<_, BackendError>(())
                             });
                         }
@@ -148,7 +146,7 @@ impl EtcdStore {
         }
     }
 
-    fn report(&self, session: &Session, cache: &Cache, change: WatchResponse) {
+    fn report(&self, session: &Session, watcher: &impl Watcher, change: WatchResponse) {
         for event in change.events {
             let is_deletion = event.kind == 1;
             let Some(kv) = event.kv else {
@@ -156,7 +154,7 @@ impl EtcdStore {
             };
             if let Some(name) = name::parse(&self.config.scope, &kv.key) {
                 let stored = (!is_deletion).then(|| session.stored(kv));
-                cache.changed(&name, stored, self.wall());
+                watcher.changed(&name, stored, self.wall());
             }
         }
     }

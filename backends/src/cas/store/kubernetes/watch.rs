@@ -20,10 +20,8 @@ use tokio::time::sleep;
 
 use super::{KubernetesStore, errors, lease::pulse_label};
 use crate::cas::{
-    cache::Cache,
-    store::{Name, Store as _},
+    store::{Name, Store as _, Watch, Watcher},
     watches,
-    watches::Watch,
 };
 
 /// The most records with a watch of their own.
@@ -33,14 +31,14 @@ const LONGEST: Duration = Duration::from_mins(5);
 
 impl KubernetesStore {
     /// Does not end.
-    pub(super) async fn keep_watching(&self, cache: &Cache) {
+    pub(super) async fn keep_watching(&self, watcher: &impl Watcher) {
         let mut names = HashSet::new();
         // The watch of the scope has no name.
         let mut running: HashMap<Option<Name>, AbortHandle> = HashMap::new();
         let mut watches = FuturesUnordered::new();
         loop {
             tokio::select! {
-                watch = cache.next_watch() => match watch {
+                watch = watcher.next_watch() => match watch {
                     Watch::Begin(name, _) => names.insert(Some(name)),
                     Watch::End(name) => names.remove(&Some(name)),
                 },
@@ -59,7 +57,7 @@ impl KubernetesStore {
             }
             for name in wanted {
                 running.entry(name.clone()).or_insert_with(|| {
-                    let (watch, handle) = abortable(self.follow(cache, name.clone()));
+                    let (watch, handle) = abortable(self.follow(watcher, name.clone()));
                     watches.push(watch);
                     handle
                 });
@@ -68,7 +66,7 @@ impl KubernetesStore {
     }
 
     /// Watches a record, or the scope. Does not end.
-    async fn follow(&self, cache: &Cache, name: Option<Name>) {
+    async fn follow(&self, watcher: &impl Watcher, name: Option<Name>) {
         let query = match &name {
             Some(name) => format!("fieldSelector=metadata.name%3D{}", self.leases.name(name)),
             None => self.leases.selector(),
@@ -76,23 +74,27 @@ impl KubernetesStore {
         let watch = async {
             let mut failures = 0;
             loop {
-                let ended = self.watch_once(cache, &query, &mut failures).await;
+                let ended = self.watch_once(watcher, &query, &mut failures).await;
                 watches::pause(&mut failures, ended).await;
             }
         };
         tokio::select! {
             () = watch => {}
-            () = self.keep_reading_holds(cache), if name.is_none() => {}
+            () = self.keep_reading_holds(watcher), if name.is_none() => {}
         }
     }
 
     /// Reports the records that a query selects. Returns the version of their list.
-    async fn report_all(&self, cache: &Cache, query: &str) -> Result<String, BackendError> {
+    async fn report_all(
+        &self,
+        watcher: &impl Watcher,
+        query: &str,
+    ) -> Result<String, BackendError> {
         let mut from = None;
         loop {
             let (page, version) = self.page(query, from).await?;
             for (name, stored) in page.records {
-                cache.changed(&name, Some(stored), self.wall());
+                watcher.changed(&name, Some(stored), self.wall());
             }
             from = page.next;
             if from.is_none() {
@@ -104,14 +106,14 @@ impl KubernetesStore {
     /// Reports the present state, and then its changes. So only deletions can be missed between two watches.
     async fn watch_once(
         &self,
-        cache: &Cache,
+        watcher: &impl Watcher,
         query: &str,
         failures: &mut u32,
     ) -> Result<(), BackendError> {
         self.admit().await?;
-        let version = self.report_all(cache, query).await?;
+        let version = self.report_all(watcher, query).await?;
         if *failures > 0 {
-            cache.resync();
+            watcher.resync();
         }
         let client = self.link.connection().await?;
         let url = self.url(&format!(
@@ -131,7 +133,7 @@ impl KubernetesStore {
                 };
                 *failures = 0;
                 if let Some((name, stored)) = self.leases.named(lease) {
-                    cache.changed(&name, exists.then_some(stored), self.wall());
+                    watcher.changed(&name, exists.then_some(stored), self.wall());
                 }
             }
             Ok(())
@@ -147,18 +149,18 @@ impl KubernetesStore {
     }
 
     /// Lists the records that the pulses of this process extend, so often that no renewal has to read its own. Does not end.
-    async fn keep_reading_holds(&self, cache: &Cache) {
+    async fn keep_reading_holds(&self, watcher: &impl Watcher) {
         let mut due: HashMap<PulseId, Instant> = HashMap::new();
         loop {
             let now = self.config.clock.now();
             due.retain(|_, due| *due > now);
-            let mut pulses = cache.pulses(|pulses| pulses.beating(now));
+            let mut pulses = watcher.own_pulses(now);
             pulses.retain(|(id, _)| !due.contains_key(id));
             for (id, ttl) in pulses {
                 due.insert(id, now.saturating_add(ttl / 5 * 2));
                 // After an error the renewals read their records.
                 let query = format!("labelSelector={}", pulse_label(id));
-                drop(self.report_all(cache, &query).await);
+                drop(self.report_all(watcher, &query).await);
             }
             sleep(Duration::from_millis(250)).await;
         }

@@ -5,10 +5,7 @@ use serde_json::Value;
 use tokio::sync::oneshot;
 
 use super::*;
-use crate::cas::{
-    cache::Cache,
-    store::{Page, Put, Store},
-};
+use crate::cas::store::{Page, Put, Store, Watcher};
 
 /// The connection of a process to the store.
 pub(crate) struct Wire {
@@ -123,7 +120,7 @@ impl Store for Wire {
         1_700_000_000_000 + passed + *self.process.skew.lock()
     }
 
-    async fn watch(&self, cache: &Cache) {
+    async fn watch(&self, watcher: &impl Watcher) {
         let mut changes = self.world.changes.subscribe();
         let mut earlier = BTreeMap::new();
         while let Ok(name) = changes.recv().await {
@@ -137,7 +134,7 @@ impl Store for Wire {
             let stored = self.world.get(&name);
             let old = earlier.insert(name.clone(), stored.clone());
             let old = old.filter(|_| self.world.is_faulty() && chance(5));
-            cache.changed(&name, old.unwrap_or(stored), self.wall());
+            watcher.changed(&name, old.unwrap_or(stored), self.wall());
         }
     }
 

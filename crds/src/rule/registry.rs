@@ -1,0 +1,45 @@
+//! Lists the rules of each object in a spec, and evaluates them.
+
+use serde_json::Value;
+
+use super::{Rule, condition::get};
+use crate::backend::{self, bucket, etcd, postgres, redis, redlock, zookeeper};
+use crate::{Violation, acquire, keys, lease, policy, sidecar};
+
+/// Makes the rules of one object.
+type Rules = fn() -> Vec<Rule>;
+
+/// The objects below `spec` that have rules.
+pub(crate) const RULES: [(&str, Rules); 15] = [
+    ("", policy::rules),
+    ("backend", backend::rules),
+    ("backend.redis", redis::rules),
+    ("backend.redis.sentinel", redis::node_rules),
+    ("backend.redis.cluster", redis::node_rules),
+    ("backend.redlock", redlock::rules),
+    ("backend.postgres", postgres::rules),
+    ("backend.etcd", etcd::rules),
+    ("backend.zookeeper", zookeeper::rules),
+    ("backend.bucket", bucket::rules),
+    ("lease", lease::rules),
+    ("acquire", acquire::rules),
+    ("acquire.retry", acquire::retry_rules),
+    ("keys", keys::rules),
+    ("sidecar.resources", sidecar::rules),
+];
+
+/// The violations in a spec whose defaults are filled in.
+pub(crate) fn violations(spec: &Value) -> Vec<Violation> {
+    let mut violations = Vec::new();
+    for (path, rules) in RULES {
+        let object = get(spec, path);
+        for rule in if object.is_null() { vec![] } else { rules() } {
+            let mut names = vec!["spec", path, rule.field];
+            names.retain(|name| !name.is_empty());
+            for position in (rule.faults)(object) {
+                violations.push(Violation::new(names.join(".") + &position, &rule.message));
+            }
+        }
+    }
+    violations
+}

@@ -1,0 +1,31 @@
+//! The state that all reconciles share.
+
+use std::{collections::HashMap, sync::Arc};
+
+use futures::channel::mpsc;
+use k8s_openapi::api::core::v1::{ConfigMap, Pod};
+use kube::runtime::{
+    reflector::{ObjectRef, Store},
+    watcher::DefaultBackoff,
+};
+use parking_lot::Mutex;
+use pawl_kit::clock::Clock;
+
+use super::{ObservedPolicy, apply::Writer, fetch::Fetch, sidecars::Sidecars};
+use crate::metrics::Metrics;
+
+/// State that all reconciles share. It is created again each time this replica becomes the leader.
+pub(super) struct Context {
+    pub(super) policies: Store<ObservedPolicy>,
+    pub(super) config_maps: Store<ConfigMap>,
+    pub(super) pods: Store<Pod>,
+    pub(super) sidecars: Mutex<Sidecars>,
+    /// The backoff of each policy whose last reconcile failed.
+    pub(super) backoffs: Mutex<HashMap<ObjectRef<ObservedPolicy>, DefaultBackoff>>,
+    pub(super) fetch: Fetch,
+    pub(super) writer: Writer,
+    pub(super) clock: Clock,
+    pub(super) metrics: Metrics,
+    /// Takes the pods whose sidecars have reported something new.
+    pub(super) reported: mpsc::Sender<Vec<Arc<Pod>>>,
+}
