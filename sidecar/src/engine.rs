@@ -4,7 +4,11 @@
 //! one [`pawl_lock::slot::Slot`]. The engine gives it events, carries out its actions, and keeps everything that a slot
 //! must not know: secret handles, leases over several keys, limits, streams, metrics.
 //!
-//! The calls of [`Engine`] are in the files that are named after them.
+//! # Layout
+//! * [`operations`]: the methods of [`Engine`], one file for each.
+//! * [`state`]: the tables of slots, leases, waiters, timers and calls.
+//! * [`driver`]: the task that polls backend calls and timers, and supervises the backends.
+//! * The other files define the types of the engine's interface.
 //!
 //! # Guarantees
 //! * A [`WaiterHandle`] that is dropped gives up its place at once, and a grant that raced is released (law 5).
@@ -25,62 +29,38 @@ use std::{
 use pawl_kit::{admin::Readiness, clock::Clock};
 use pawl_lock::Owner;
 
-pub use apply::{Applied, SWITCH_TIMEOUT};
-pub use ending::{Ending, OnTerm};
+pub use driver::EngineFailure;
 pub use error::{EngineError, FieldProblem, Limit};
-pub use handle::{AttachGuard, WaiterHandle};
-pub use lease::{KeyGrant, LeaseEvent, LeaseEvents, LeaseInfo};
+pub use key_info::{HolderInfo, KeyInfo, KeyRow, LeaseRow, PolicyView};
 pub use lease_id::LeaseId;
-pub use once::DEFAULT_KEEP;
+pub use lease_info::{KeyGrant, LeaseEvent, LeaseEvents, LeaseInfo};
+pub use operations::{
+    apply_policy::{Applied, SWITCH_TIMEOUT},
+    handle::{AttachGuard, WaiterHandle},
+    once::DEFAULT_KEEP,
+    owner_liveness::Connected,
+};
 pub use options::{Keys, MAX_KEYS, Options};
-pub use owner::Connected;
-pub use policy::Policy;
-pub use report::{FileFault, StatusBoard};
-pub use runner::EngineFailure;
 pub use settings::{BackendConfig, OpenError, Opener, Origin, Settings};
-pub use view::{HolderInfo, KeyInfo, KeyRow, LeaseRow, PolicyView};
+pub use shutdown::{Ending, OnTerm};
+pub use state::policy::Policy;
+pub use status::{FileFault, StatusBoard};
 
 use crate::metrics::Metrics;
-use mailbox::Bell;
-use report::Reporter;
-use state::EngineState;
+use state::{EngineState, mailbox::Bell};
+use status::Reporter;
 
-mod acquire;
-mod apply;
-mod call;
-mod ended;
-mod ending;
+mod driver;
 mod error;
-mod executor;
-mod find;
-mod grant;
-mod handle;
-mod health;
-mod keeper;
-mod lease;
+mod key_info;
 mod lease_id;
-mod leases;
-mod mailbox;
-mod once;
+mod lease_info;
+mod operations;
 mod options;
-mod owner;
-mod policy;
-mod release;
-mod renew;
-mod report;
-mod runner;
-mod service;
 mod settings;
-mod settle;
-mod several;
-mod show;
-mod slots;
+mod shutdown;
 mod state;
-mod tally;
-mod timers;
-mod touch;
-mod view;
-mod waiters;
+mod status;
 
 /// The most entries of any list that the engine returns.
 pub const MAX_LISTED: usize = 1000;

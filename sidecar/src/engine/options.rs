@@ -7,7 +7,7 @@ use pawl_lock::{
     lease::{Mode, Renew},
 };
 
-use super::{EngineError, FieldProblem, service::Service};
+use super::{EngineError, FieldProblem, state::service::Service};
 
 /// The most keys that one acquire may name.
 pub const MAX_KEYS: usize = 64;
@@ -40,7 +40,7 @@ pub struct Options {
 
 /// The times of an acquire, within the bounds of its policy.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Times {
+pub(crate) struct Times {
     pub(super) ttl: Ttl,
     pub(super) wait: Duration,
     pub(super) max_hold: Duration,

@@ -10,37 +10,53 @@ use pawl_kit::clock::Clock;
 use pawl_lock::{Owner, PolicyName, slot::Action};
 
 use super::{
-    EngineError, LeaseId, Limits, call::Calls, ending::OnTerm, leases::Leases, mailbox::Bell,
-    policy::Policy, service::Service, slots::Slots, timers::Timers, waiters::Waiters,
+    EngineError, LeaseId, Limits,
+    shutdown::OnTerm,
+    state::{
+        calls::Calls, lease_table::Leases, mailbox::Bell, policy::Policy, service::Service,
+        slots::Slots, timers::Timers, waiters::Waiters,
+    },
 };
+
+pub(super) mod calls;
+pub(super) mod ended_leases;
+pub(super) mod health;
+pub(super) mod lease_table;
+pub(super) mod mailbox;
+pub(super) mod policy;
+pub(super) mod service;
+pub(super) mod slot_usage;
+pub(super) mod slots;
+pub(super) mod timers;
+pub(super) mod waiters;
 
 /// The engine's state. Methods take `now`, which their caller read from the clock after its last wait.
 #[derive(Debug)]
-pub(super) struct EngineState {
-    pub(super) clock: Clock,
+pub(crate) struct EngineState {
+    pub(crate) clock: Clock,
     /// The owner of leases whose caller names none.
-    pub(super) identity: Owner,
-    pub(super) limits: Limits,
-    pub(super) policies: BTreeMap<PolicyName, Rc<Policy>>,
-    pub(super) waiters: Waiters,
-    pub(super) leases: Leases,
-    pub(super) slots: Slots,
-    pub(super) timers: Timers,
-    pub(super) calls: Calls,
+    pub(crate) identity: Owner,
+    pub(crate) limits: Limits,
+    pub(crate) policies: BTreeMap<PolicyName, Rc<Policy>>,
+    pub(crate) waiters: Waiters,
+    pub(crate) leases: Leases,
+    pub(crate) slots: Slots,
+    pub(crate) timers: Timers,
+    pub(crate) calls: Calls,
     /// For each lease that is bound to a process: the lease when the process exits, or `None` if the lease ends first.
-    pub(super) bound: FuturesUnordered<LocalBoxFuture<'static, Option<LeaseId>>>,
+    pub(crate) bound: FuturesUnordered<LocalBoxFuture<'static, Option<LeaseId>>>,
     /// Services whose keeper the engine's task has to start.
-    pub(super) opened: Vec<Rc<Service>>,
-    pub(super) stage: Stage,
+    pub(crate) opened: Vec<Rc<Service>>,
+    pub(crate) stage: Stage,
     /// A buffer for the answers of slots, kept so that an event costs no allocation.
-    pub(super) actions: Vec<Action>,
+    pub(crate) actions: Vec<Action>,
     /// Wakes the engine's task.
-    pub(super) bell: Arc<Bell>,
+    pub(crate) bell: Arc<Bell>,
 }
 
 /// How far the engine is with its end.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Stage {
+pub(crate) enum Stage {
     Serving,
     /// New acquires are refused, and leases end.
     Draining(OnTerm),
@@ -49,7 +65,7 @@ pub(super) enum Stage {
 }
 
 impl EngineState {
-    pub(super) fn new(clock: Clock, identity: Owner, limits: Limits, bell: Arc<Bell>) -> Self {
+    pub(crate) fn new(clock: Clock, identity: Owner, limits: Limits, bell: Arc<Bell>) -> Self {
         Self {
             clock,
             identity,
@@ -68,12 +84,12 @@ impl EngineState {
         }
     }
 
-    pub(super) fn is_draining(&self) -> bool {
+    pub(crate) fn is_draining(&self) -> bool {
         self.stage != Stage::Serving
     }
 
     /// The service that grants leases under a policy now.
-    pub(super) fn serving(&self, policy: &Policy) -> Result<Rc<Service>, EngineError> {
+    pub(crate) fn serving(&self, policy: &Policy) -> Result<Rc<Service>, EngineError> {
         if self.is_draining() {
             return Err(EngineError::Draining);
         }
@@ -81,7 +97,7 @@ impl EngineState {
     }
 
     /// The error for callers of a service that grants nothing new.
-    pub(super) fn draining(&self, service: &Service) -> EngineError {
+    pub(crate) fn draining(&self, service: &Service) -> EngineError {
         match self.policies.get(&service.settings.borrow().name) {
             Some(policy) if !self.is_draining() => policy.draining(),
             _ => EngineError::Draining,

@@ -7,13 +7,15 @@ use pawl_lock::{
     slot::{Event, Refusal, WaiterId},
 };
 
-use super::{
+use super::handle::Stage;
+use crate::engine::{
     Engine, EngineError, Keys, LeaseInfo, Limit, Options, Policy, SlotId, WaiterHandle,
-    handle::Stage,
     options::Times,
-    service::Service,
-    state::EngineState,
-    waiters::{Progress, Several, Waiter},
+    state::{
+        EngineState,
+        service::Service,
+        waiters::{Progress, Several, Waiter},
+    },
 };
 
 impl Engine {
@@ -41,7 +43,7 @@ impl Engine {
     }
 
     /// Queues an acquire whose options were checked.
-    pub(super) fn enter(
+    pub(crate) fn enter(
         &self,
         service: &Rc<Service>,
         keys: Keys,
@@ -71,7 +73,7 @@ impl Engine {
 }
 
 impl EngineState {
-    /// Begins an acquire. Afterwards [`super::waiters::Waiters::take_outcome`] has the answer, if no server had
+    /// Begins an acquire. Afterwards [`crate::engine::state::waiters::Waiters::take_outcome`] has the answer, if no server had
     /// to be asked.
     fn begin(
         &mut self,
@@ -132,7 +134,7 @@ impl EngineState {
     }
 
     /// Gives a waiter to the slot that it is at.
-    pub(super) fn ask_slot(&mut self, id: WaiterId) {
+    pub(crate) fn ask_slot(&mut self, id: WaiterId) {
         if let Some(waiter) = self.waiters.get_mut(id) {
             let slot = waiter.at;
             waiter.queued = self.slots.enter(slot);
@@ -144,7 +146,7 @@ impl EngineState {
     }
 
     /// A slot refused a waiter.
-    pub(super) fn refused(&mut self, slot: SlotId, queued_as: WaiterId, refusal: Refusal) {
+    pub(crate) fn refused(&mut self, slot: SlotId, queued_as: WaiterId, refusal: Refusal) {
         let id = self.waiters.answered(queued_as);
         let queued = self
             .waiters
@@ -172,7 +174,7 @@ impl EngineState {
     }
 
     /// Ends a waiter with an error.
-    pub(super) fn fail(&mut self, id: WaiterId, error: EngineError) {
+    pub(crate) fn fail(&mut self, id: WaiterId, error: EngineError) {
         self.stop_waiting(id);
         self.give_back_taken(id);
         self.waiters.finish(id, Err(error));
@@ -186,7 +188,7 @@ impl EngineState {
     }
 
     /// Gives up the place of a caller that left, or the lease that it has not taken.
-    pub(super) fn cancel(&mut self, now: Instant, id: WaiterId) {
+    pub(crate) fn cancel(&mut self, now: Instant, id: WaiterId) {
         if let Some(outcome) = self.waiters.take_outcome(id) {
             if let Ok(granted) = outcome {
                 self.give_up(now, &granted.lease_id);
@@ -202,7 +204,7 @@ impl EngineState {
     }
 
     /// How many waiters are ahead; nothing for a try, which does not queue.
-    pub(super) fn ahead(&self, id: WaiterId) -> Option<u32> {
+    pub(crate) fn ahead(&self, id: WaiterId) -> Option<u32> {
         let waiter = self.waiters.get(id)?;
         if waiter.wait_until <= waiter.started {
             return None;
@@ -212,7 +214,7 @@ impl EngineState {
     }
 
     /// Ends every waiter of a service, or all, with an error.
-    pub(super) fn fail_all(&mut self, of: Option<&Rc<Service>>, error: &EngineError) {
+    pub(crate) fn fail_all(&mut self, of: Option<&Rc<Service>>, error: &EngineError) {
         // The newest first, so that no waiter is served because an older one left the queue.
         for id in self.waiters.waiting(of) {
             self.fail(id, error.clone());

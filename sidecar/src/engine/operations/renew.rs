@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use pawl_lock::slot::{Event, RenewRefusal};
 
-use super::{Engine, EngineError, LeaseId, LeaseInfo, options::check_ttl};
+use crate::engine::{Engine, EngineError, LeaseId, LeaseInfo, options::check_ttl};
 
 impl Engine {
     /// Extends a lease, to a new ttl if one is given. Dropping the future does not cancel the renewal.

@@ -5,17 +5,15 @@ use pawl_lock::{
     slot::{Action, LeaseChange},
 };
 
-use super::{
+use crate::engine::{
     SlotId,
-    slots::Holding,
-    state::{EngineState, Stage},
-    timers::Due,
+    state::{EngineState, Stage, slots::Holding, timers::Due},
 };
 
 impl EngineState {
     /// Gives the listed events to their slots and carries out the answers, until nothing is left to do. It ends, because
     /// each event leads to a bounded number of others.
-    pub(super) fn settle(&mut self, now: Instant) {
+    pub(crate) fn settle(&mut self, now: Instant) {
         let is_draining = self.is_draining();
         let mut actions = std::mem::take(&mut self.actions);
         loop {
@@ -68,7 +66,7 @@ impl EngineState {
     }
 
     /// Does what is due at `now`. The caller settles.
-    pub(super) fn tick(&mut self, now: Instant) {
+    pub(crate) fn tick(&mut self, now: Instant) {
         while let Some(due) = self.timers.take_due(now) {
             match due {
                 Due::Slot(id) => self.slots.tick(id),

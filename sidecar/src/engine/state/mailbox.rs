@@ -12,7 +12,7 @@ use futures::task::AtomicWaker;
 use parking_lot::Mutex;
 use pawl_lock::backend::{BackendEvent, Events};
 
-use super::call::CallKey;
+use super::calls::CallKey;
 
 /// The maximum number of hints in a mailbox. Further hints are replaced by one resync, after which every slot calls its
 /// backend again.
@@ -20,24 +20,24 @@ const MAX_HINTS: usize = 1024;
 
 /// A bounded queue between a backend, which may run on another thread, and the engine.
 #[derive(Debug)]
-pub(super) struct Mailbox {
+pub(crate) struct Mailbox {
     mail: Mutex<Mail>,
     bell: Arc<Bell>,
 }
 
 /// The signal that all mailboxes and calls of an engine share.
 #[derive(Debug, Default)]
-pub(super) struct Bell {
+pub(crate) struct Bell {
     has_mail: AtomicBool,
     /// The calls that were woken since their last poll.
-    pub(super) calls: Mutex<VecDeque<CallKey>>,
+    pub(crate) calls: Mutex<VecDeque<CallKey>>,
     /// Wakes the engine's task.
-    pub(super) engine: AtomicWaker,
+    pub(crate) engine: AtomicWaker,
 }
 
 impl Bell {
     /// Whether any mailbox received an event since the last call.
-    pub(super) fn rang(&self) -> bool {
+    pub(crate) fn rang(&self) -> bool {
         // Reset before the mailboxes are read, so that an event that arrives meanwhile rings again.
         self.has_mail.swap(false, Ordering::AcqRel)
     }
@@ -53,7 +53,7 @@ struct Mail {
 }
 
 impl Mailbox {
-    pub(super) fn new(bell: Arc<Bell>) -> Self {
+    pub(crate) fn new(bell: Arc<Bell>) -> Self {
         Self {
             mail: Mutex::default(),
             bell,
@@ -61,7 +61,7 @@ impl Mailbox {
     }
 
     /// Takes all events, lost sessions first.
-    pub(super) fn take(&self) -> Vec<BackendEvent> {
+    pub(crate) fn take(&self) -> Vec<BackendEvent> {
         let mail = std::mem::take(&mut *self.mail.lock());
         let sessions = mail
             .sessions

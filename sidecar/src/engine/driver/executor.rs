@@ -8,14 +8,17 @@ use pawl_lock::{
     slot::{Call, CallAnswer, CallId, Event},
 };
 
-use super::{SlotId, call::InFlight, state::EngineState};
+use crate::engine::{
+    SlotId,
+    state::{EngineState, calls::InFlight},
+};
 
 /// The calls that are polled in one turn, before other tasks of the thread run.
 const POLLS_PER_TURN: usize = 128;
 
 impl EngineState {
     /// Starts a call. A backend that needs no server answers in this same step.
-    pub(super) fn call(
+    pub(crate) fn call(
         &mut self,
         now: Instant,
         slot: SlotId,
@@ -40,7 +43,7 @@ impl EngineState {
 
     /// Polls the calls that were woken or have reached their timeout, and settles their answers. A timeout has an unknown
     /// outcome. Returns the instant of the last answer, or `now`.
-    pub(super) fn poll_calls(&mut self, mut now: Instant) -> Instant {
+    pub(crate) fn poll_calls(&mut self, mut now: Instant) -> Instant {
         for _ in 0..POLLS_PER_TURN {
             let overdue = self.calls.first().filter(|(end, _)| *end <= now);
             let Some(key) = overdue.or_else(|| self.bell.calls.lock().pop_front()) else {

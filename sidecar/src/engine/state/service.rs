@@ -17,54 +17,55 @@ use pawl_lock::{
 };
 use tokio::sync::Notify;
 
-use super::{
-    EngineError, SlotId,
-    health::Health,
-    mailbox::Mailbox,
-    settings::{BackendConfig, Settings},
+use super::{health::Health, mailbox::Mailbox};
+use crate::{
+    engine::{
+        EngineError, SlotId,
+        settings::{BackendConfig, Settings},
+    },
+    metrics::PolicyMetrics,
 };
-use crate::metrics::PolicyMetrics;
 
 /// The retry time of callers if a retry cannot help soon.
 const RARELY: Duration = Duration::from_secs(30);
 
 /// A backend that was opened for a policy, with the slots on it. A policy has at most one at a time.
 #[derive(Debug)]
-pub(super) struct Service {
-    pub(super) backend: Opened,
-    pub(super) mailbox: Arc<Mailbox>,
-    pub(super) metrics: PolicyMetrics,
+pub(crate) struct Service {
+    pub(crate) backend: Opened,
+    pub(crate) mailbox: Arc<Mailbox>,
+    pub(crate) metrics: PolicyMetrics,
     /// The newest settings. Running leases keep the terms of their grant.
-    pub(super) settings: RefCell<Rc<Settings>>,
-    pub(super) health: RefCell<Health>,
-    pub(super) retention: RefCell<Retention>,
+    pub(crate) settings: RefCell<Rc<Settings>>,
+    pub(crate) health: RefCell<Health>,
+    pub(crate) retention: RefCell<Retention>,
     /// The largest token that this sidecar was granted.
-    pub(super) newest: Cell<FencingToken>,
+    pub(crate) newest: Cell<FencingToken>,
     /// Asks the keeper to check the backend now.
-    pub(super) check_now: Notify,
+    pub(crate) check_now: Notify,
     /// Whether the backend was used since its keeper last looked.
     is_used: Cell<bool>,
     used: Notify,
-    pub(super) slots: RefCell<HashMap<Key, SlotId>>,
+    pub(crate) slots: RefCell<HashMap<Key, SlotId>>,
     /// Slots that lost their last lease, oldest first. Some of them may be in use again, or gone.
-    pub(super) spare: RefCell<VecDeque<SlotId>>,
+    pub(crate) spare: RefCell<VecDeque<SlotId>>,
     /// Slots with a lease or a waiter.
-    pub(super) active: Cell<usize>,
-    pub(super) waiters: Cell<usize>,
+    pub(crate) active: Cell<usize>,
+    pub(crate) waiters: Cell<usize>,
     /// When the marks end that this sidecar has written.
-    pub(super) marks: RefCell<BinaryHeap<Reverse<Instant>>>,
+    pub(crate) marks: RefCell<BinaryHeap<Reverse<Instant>>>,
     /// Whether nothing new is granted. The service is closed when its last slot is gone.
-    pub(super) is_retiring: Cell<bool>,
+    pub(crate) is_retiring: Cell<bool>,
     /// Ends its keeper.
-    pub(super) closed: Notify,
+    pub(crate) closed: Notify,
 }
 
 /// A backend, its profile, and the configuration that it was opened with.
 #[derive(Clone)]
-pub(super) struct Opened {
-    pub(super) backend: Arc<dyn Backend>,
-    pub(super) profile: Profile,
-    pub(super) config: BackendConfig,
+pub(crate) struct Opened {
+    pub(crate) backend: Arc<dyn Backend>,
+    pub(crate) profile: Profile,
+    pub(crate) config: BackendConfig,
 }
 
 impl std::fmt::Debug for Opened {
@@ -74,7 +75,7 @@ impl std::fmt::Debug for Opened {
 }
 
 impl Service {
-    pub(super) fn new(
+    pub(crate) fn new(
         backend: Opened,
         mailbox: Mailbox,
         metrics: PolicyMetrics,
@@ -102,36 +103,36 @@ impl Service {
     }
 
     /// Ends its keeper and removes its series. It has no slots any more.
-    pub(super) fn close(&self) {
+    pub(crate) fn close(&self) {
         self.closed.notify_one();
         self.metrics.close();
     }
 
     /// Keeps the backend connected for another while, or has its keeper connect it.
-    pub(super) fn note_use(&self) {
+    pub(crate) fn note_use(&self) {
         if !self.is_used.replace(true) {
             self.used.notify_one();
         }
     }
 
     /// Whether the backend has been in use since the last call.
-    pub(super) fn take_use(&self) -> bool {
+    pub(crate) fn take_use(&self) -> bool {
         self.is_used.replace(!self.slots.borrow().is_empty())
     }
 
     /// Waits until the backend is used. Cancel safe.
-    pub(super) async fn next_use(&self) {
+    pub(crate) async fn next_use(&self) {
         while !self.is_used.get() {
             self.used.notified().await;
         }
     }
 
-    pub(super) fn settings(&self) -> Rc<Settings> {
+    pub(crate) fn settings(&self) -> Rc<Settings> {
         Rc::clone(&self.settings.borrow())
     }
 
     /// The terms of its slots. They retain nothing where other sidecars cannot ask for an idle hold.
-    pub(super) fn terms(&self) -> Arc<Terms> {
+    pub(crate) fn terms(&self) -> Arc<Terms> {
         let settings = self.settings.borrow();
         if self.health.borrow().can_be_asked() && self.backend.profile.keeps_idle {
             return Arc::clone(&settings.terms);
@@ -143,14 +144,14 @@ impl Service {
     }
 
     /// A caller's error for a call that failed.
-    pub(super) fn failure(&self, error: Arc<BackendError>) -> EngineError {
+    pub(crate) fn failure(&self, error: Arc<BackendError>) -> EngineError {
         let retry_after = self.retry_after(&error);
         EngineError::Backend { error, retry_after }
     }
 
     /// When a caller may retry after this error: after the policy's longest backoff, or later where only a change of
     /// configuration helps, or minutes have to pass.
-    pub(super) fn retry_after(&self, error: &BackendError) -> Duration {
+    pub(crate) fn retry_after(&self, error: &BackendError) -> Duration {
         match error.retry() {
             Retry::Backoff if error.reason() == Some(reasons::NODE_RESTARTED) => RARELY,
             Retry::Backoff => self

@@ -4,12 +4,14 @@ use std::{rc::Rc, time::Duration};
 
 use pawl_lock::{HoldId, Instant, Key, LossReason, lease::Grant, slot::WaiterId};
 
-use super::{
+use crate::engine::{
     EngineError, LeaseId, LeaseInfo, SlotId,
-    leases::{Lease, LeasedKey, LeasedKeys},
-    slots::Holding,
-    state::EngineState,
-    waiters::Outcome,
+    state::{
+        EngineState,
+        lease_table::{Lease, LeasedKey, LeasedKeys},
+        slots::Holding,
+        waiters::Outcome,
+    },
 };
 
 /// The retry time of a caller whose lease was lost before the answer.
@@ -17,7 +19,7 @@ const RETRY: Duration = Duration::from_millis(500);
 
 impl EngineState {
     /// A slot granted its key to a waiter.
-    pub(super) fn granted(
+    pub(crate) fn granted(
         &mut self,
         now: Instant,
         slot: SlotId,
@@ -70,7 +72,7 @@ impl EngineState {
     }
 
     /// Makes the lease of a waiter that has all of its keys, and answers it.
-    pub(super) fn complete(&mut self, now: Instant, id: WaiterId, keys: LeasedKeys) {
+    pub(crate) fn complete(&mut self, now: Instant, id: WaiterId, keys: LeasedKeys) {
         let Some(waiter) = self.waiters.get(id) else {
             return;
         };
@@ -118,7 +120,7 @@ impl EngineState {
 
     /// A grant as it is when its caller takes it, which may be late. An error if its lease has ended by then. Its `minHold`
     /// applies from here on, so that a grant which nobody takes does not close the key.
-    pub(super) fn hand_over(
+    pub(crate) fn hand_over(
         &mut self,
         now: Instant,
         granted: LeaseInfo,
@@ -138,7 +140,7 @@ impl EngineState {
     }
 
     /// [`Slot::seal`](pawl_lock::slot::Slot::seal) for each key of a lease. Returns the hold of the last one.
-    pub(super) fn seal(&mut self, id: &LeaseId, min_hold: Duration) -> Option<HoldId> {
+    pub(crate) fn seal(&mut self, id: &LeaseId, min_hold: Duration) -> Option<HoldId> {
         let (keys, mut hold) = (&self.leases.get(id).ok()?.keys, None);
         self.slots
             .change(keys, |slot, lease| hold = slot.seal(lease, min_hold));

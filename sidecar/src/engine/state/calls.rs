@@ -21,25 +21,25 @@ use pawl_lock::{
 };
 use tokio::task::coop::unconstrained;
 
-use super::{SlotId, mailbox::Bell, service::Service};
-use crate::metrics::Operation;
+use super::{mailbox::Bell, service::Service};
+use crate::{engine::SlotId, metrics::Operation};
 
 /// When a call times out, and a number that no other call has.
-pub(super) type CallKey = (Instant, u64);
+pub(crate) type CallKey = (Instant, u64);
 
 /// The calls in flight, in the order of their timeouts.
-pub(super) struct Calls {
+pub(crate) struct Calls {
     in_flight: BTreeMap<CallKey, InFlight>,
     made: u64,
     bell: Arc<Bell>,
 }
 
-pub(super) struct InFlight {
-    pub(super) slot: SlotId,
-    pub(super) id: CallId,
-    pub(super) service: Rc<Service>,
-    pub(super) operation: Operation,
-    pub(super) start: Instant,
+pub(crate) struct InFlight {
+    pub(crate) slot: SlotId,
+    pub(crate) id: CallId,
+    pub(crate) service: Rc<Service>,
+    pub(crate) operation: Operation,
+    pub(crate) start: Instant,
     answer: LocalBoxFuture<'static, CallAnswer>,
     /// Makes an answer of the call's kind from an error.
     failed: fn(BackendError) -> CallAnswer,
@@ -54,7 +54,7 @@ struct CallWaker {
 }
 
 impl Calls {
-    pub(super) const fn new(bell: Arc<Bell>) -> Self {
+    pub(crate) const fn new(bell: Arc<Bell>) -> Self {
         Self {
             in_flight: BTreeMap::new(),
             made: 0,
@@ -63,7 +63,7 @@ impl Calls {
     }
 
     /// Prepares a call that times out at `deadline`. Nothing is sent before it is polled.
-    pub(super) fn prepare(
+    pub(crate) fn prepare(
         &mut self,
         (slot, id): (SlotId, CallId),
         service: &Rc<Service>,
@@ -97,35 +97,35 @@ impl Calls {
         }
     }
 
-    pub(super) fn insert(&mut self, call: InFlight) {
+    pub(crate) fn insert(&mut self, call: InFlight) {
         self.in_flight.insert(call.waker.key, call);
     }
 
-    pub(super) fn get_mut(&mut self, key: CallKey) -> Option<&mut InFlight> {
+    pub(crate) fn get_mut(&mut self, key: CallKey) -> Option<&mut InFlight> {
         self.in_flight.get_mut(&key)
     }
 
-    pub(super) fn remove(&mut self, key: CallKey) -> Option<InFlight> {
+    pub(crate) fn remove(&mut self, key: CallKey) -> Option<InFlight> {
         self.in_flight.remove(&key)
     }
 
-    pub(super) fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.in_flight.len()
     }
 
     /// The call that times out first.
-    pub(super) fn first(&self) -> Option<CallKey> {
+    pub(crate) fn first(&self) -> Option<CallKey> {
         self.in_flight.first_key_value().map(|(key, _)| *key)
     }
 }
 
 impl InFlight {
     /// The response that reports this call's timeout.
-    pub(super) fn timed_out(&self) -> CallAnswer {
+    pub(crate) fn timed_out(&self) -> CallAnswer {
         (self.failed)(BackendError::timeout())
     }
 
-    pub(super) fn poll(&mut self) -> Poll<CallAnswer> {
+    pub(crate) fn poll(&mut self) -> Poll<CallAnswer> {
         // Reset before the poll, so that a wake-up during it lists the call again.
         self.waker.is_listed.swap(false, Ordering::AcqRel);
         let waker = Waker::from(Arc::clone(&self.waker));

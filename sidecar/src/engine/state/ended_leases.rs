@@ -4,11 +4,11 @@ use std::{collections::VecDeque, time::Duration};
 
 use pawl_lock::{Instant, LossReason};
 
-use super::{EngineError, IdMap, LeaseId};
+use crate::engine::{EngineError, IdMap, LeaseId};
 
 /// How a lease ended.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum End {
+pub(crate) enum End {
     Lost(LossReason),
     Released,
     /// Released, and the backend has said so.
@@ -40,7 +40,7 @@ const RELEASED: Bound = Bound {
 
 /// The leases that ended recently. Number and age are bounded; both bounds are applied when one is added.
 #[derive(Debug, Default)]
-pub(super) struct Ended {
+pub(crate) struct Ended {
     known: IdMap<LeaseId, End>,
     lost: VecDeque<(Instant, LeaseId)>,
     released: VecDeque<(Instant, LeaseId)>,
@@ -54,7 +54,7 @@ struct Bound {
 
 impl Ended {
     /// Remembers the end of a lease.
-    pub(super) fn add(&mut self, now: Instant, id: LeaseId, end: End) {
+    pub(crate) fn add(&mut self, now: Instant, id: LeaseId, end: End) {
         let (queue, bound) = match end {
             End::Lost(_) => (&mut self.lost, LOST),
             End::Released | End::Confirmed | End::Done => (&mut self.released, RELEASED),
@@ -71,7 +71,7 @@ impl Ended {
     }
 
     /// Replaces the end of a released lease by what the backend says of it.
-    pub(super) fn change(&mut self, now: Instant, id: LeaseId, end: End) {
+    pub(crate) fn change(&mut self, now: Instant, id: LeaseId, end: End) {
         if let Some(index) = self.released.iter().rposition(|(_, of)| *of == id) {
             self.released.remove(index);
         }
@@ -79,7 +79,7 @@ impl Ended {
     }
 
     /// Whether the lease has ended in this way; otherwise the error of a call on it.
-    pub(super) fn check(&self, id: &LeaseId, end: End) -> Result<(), EngineError> {
+    pub(crate) fn check(&self, id: &LeaseId, end: End) -> Result<(), EngineError> {
         match self.known.get(id) {
             Some(known) if *known == end => Ok(()),
             _ => Err(self.error(id)),
@@ -88,13 +88,13 @@ impl Ended {
 
     /// How many ends are remembered.
     #[cfg(test)]
-    pub(super) fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.known.len()
     }
 
     /// The error of a call on a lease that has ended; [`EngineError::UnknownLease`] if its end is not, or no longer,
     /// remembered.
-    pub(super) fn error(&self, id: &LeaseId) -> EngineError {
+    pub(crate) fn error(&self, id: &LeaseId) -> EngineError {
         self.known
             .get(id)
             .map_or(EngineError::UnknownLease, |end| (*end).into())

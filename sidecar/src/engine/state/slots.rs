@@ -12,22 +12,22 @@ use pawl_lock::{
 use slotmap::SlotMap;
 
 use super::{
-    EngineError, IdMap, LeaseId, Limit, SlotId,
-    leases::LeasedKeys,
+    lease_table::LeasedKeys,
     mailbox::Bell,
     service::Service,
-    tally::{LeaseCount, Tally, WaiterCount},
+    slot_usage::{LeaseCount, Tally, WaiterCount},
     timers::{Due, Timers},
 };
+use crate::engine::{EngineError, IdMap, LeaseId, Limit, SlotId};
 
 /// A slot and its place in the engine.
 #[derive(Debug)]
-pub(super) struct Entry {
-    pub(super) slot: Slot,
-    pub(super) key: Key,
-    pub(super) service: Rc<Service>,
+pub(crate) struct Entry {
+    pub(crate) slot: Slot,
+    pub(crate) key: Key,
+    pub(crate) service: Rc<Service>,
     /// The number of leases and waiters that use it.
-    pub(super) tally: Rc<Tally>,
+    pub(crate) tally: Rc<Tally>,
     /// The instant of its scheduled tick; never later than the slot needs it.
     scheduled: Option<Instant>,
     /// Whether its last user has left, and [`Slots::rest`] was called for that.
@@ -38,7 +38,7 @@ pub(super) struct Entry {
 
 /// The owner of a slot's lease.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Holding {
+pub(crate) enum Holding {
     /// An application's lease.
     Lease(LeaseId),
     /// A waiter that still waits for other keys.
@@ -47,16 +47,16 @@ pub(super) enum Holding {
 
 /// The state of a lease over all its keys.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Belief {
+pub(crate) struct Belief {
     /// The earliest deadline of its keys.
-    pub(super) deadline: Deadline,
+    pub(crate) deadline: Deadline,
     /// Whether the backend is silent or failing for any of its keys.
-    pub(super) is_uncertain: bool,
+    pub(crate) is_uncertain: bool,
 }
 
 /// Every slot of the engine.
 #[derive(Debug)]
-pub(super) struct Slots {
+pub(crate) struct Slots {
     entries: SlotMap<SlotId, Entry>,
     /// The owners of the slots' leases. A lease without an entry has no owner.
     held: IdMap<(SlotId, LeaseRef), (Holding, LeaseCount)>,
@@ -74,7 +74,7 @@ pub(super) struct Slots {
 
 impl Slots {
     /// An empty set with room for `max` slots.
-    pub(super) fn new(max: usize, bell: Arc<Bell>) -> Self {
+    pub(crate) fn new(max: usize, bell: Arc<Bell>) -> Self {
         Self {
             entries: SlotMap::new(),
             held: IdMap::default(),
@@ -88,24 +88,24 @@ impl Slots {
         }
     }
 
-    pub(super) fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.entries.len()
     }
 
-    pub(super) fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.entries.is_empty()
     }
 
-    pub(super) fn get(&self, id: SlotId) -> Option<&Entry> {
+    pub(crate) fn get(&self, id: SlotId) -> Option<&Entry> {
         self.entries.get(id)
     }
 
-    pub(super) fn ids(&self) -> Vec<SlotId> {
+    pub(crate) fn ids(&self) -> Vec<SlotId> {
         self.entries.keys().collect()
     }
 
     /// The slot of a key. It is created if it is missing, within the limits of the policy and of the sidecar.
-    pub(super) fn place(
+    pub(crate) fn place(
         &mut self,
         service: &Rc<Service>,
         key: Key,
@@ -149,26 +149,26 @@ impl Slots {
     }
 
     /// Queues an event for a slot.
-    pub(super) fn push(&mut self, slot: SlotId, event: Event) {
+    pub(crate) fn push(&mut self, slot: SlotId, event: Event) {
         self.events.push_back((slot, event));
     }
 
     /// Queues an event for each slot of a service.
-    pub(super) fn push_all(&mut self, service: &Service, event: impl Fn() -> Event) {
+    pub(crate) fn push_all(&mut self, service: &Service, event: impl Fn() -> Event) {
         for slot in service.slots.borrow().values() {
             self.push(*slot, event());
         }
     }
 
     /// Queues the release of a lease without an owner, before all other events.
-    pub(super) fn release_first(&mut self, slot: SlotId, lease: LeaseRef) {
+    pub(crate) fn release_first(&mut self, slot: SlotId, lease: LeaseRef) {
         let confirm = false;
         let release = Event::Release { lease, confirm };
         self.events.push_front((slot, release));
     }
 
     /// Queues the release of a key, and removes the lease from the count.
-    pub(super) fn release(&mut self, slot: SlotId, lease: LeaseRef) {
+    pub(crate) fn release(&mut self, slot: SlotId, lease: LeaseRef) {
         let confirm = false;
         self.push(slot, Event::Release { lease, confirm });
         self.unhold(slot, lease);
@@ -176,7 +176,7 @@ impl Slots {
 
     /// Passes the first queued event to its slot, and adds the slot's actions to `actions`. Returns `None` if no event
     /// is queued.
-    pub(super) fn step(&mut self, now: Instant, actions: &mut Vec<Action>) -> Option<SlotId> {
+    pub(crate) fn step(&mut self, now: Instant, actions: &mut Vec<Action>) -> Option<SlotId> {
         let (id, event) = self.events.pop_front()?;
         if let Some(entry) = self.entries.get_mut(id) {
             entry.slot.on(now, event, actions);
@@ -185,7 +185,7 @@ impl Slots {
     }
 
     /// Queues the tick that was scheduled for a slot.
-    pub(super) fn tick(&mut self, id: SlotId) {
+    pub(crate) fn tick(&mut self, id: SlotId) {
         if let Some(entry) = self.entries.get_mut(id) {
             entry.scheduled = None;
             self.push(id, Event::Tick);
@@ -193,19 +193,19 @@ impl Slots {
     }
 
     /// Counts a waiter for as long as the returned value lives.
-    pub(super) fn enter(&mut self, slot: SlotId) -> Option<WaiterCount> {
+    pub(crate) fn enter(&mut self, slot: SlotId) -> Option<WaiterCount> {
         let entry = self.get(slot)?;
         Some(entry.tally.add_waiter())
     }
 
     /// Removes a waiter from the count.
-    pub(super) fn leave(&mut self, slot: SlotId, waiter: WaiterCount) {
+    pub(crate) fn leave(&mut self, slot: SlotId, waiter: WaiterCount) {
         drop(waiter);
         self.left.push(slot);
     }
 
     /// Sets the owner of a slot's lease, and counts the lease if it had none.
-    pub(super) fn hold(&mut self, slot: SlotId, lease: LeaseRef, holding: Holding) {
+    pub(crate) fn hold(&mut self, slot: SlotId, lease: LeaseRef, holding: Holding) {
         let Some(entry) = self.entries.get(slot) else {
             return;
         };
@@ -216,19 +216,19 @@ impl Slots {
     }
 
     /// Removes a lease from the count, if it has an owner.
-    pub(super) fn unhold(&mut self, slot: SlotId, lease: LeaseRef) {
+    pub(crate) fn unhold(&mut self, slot: SlotId, lease: LeaseRef) {
         if self.held.remove(&(slot, lease)).is_some() {
             self.left.push(slot);
         }
     }
 
     /// The owner of a slot's lease.
-    pub(super) fn holding(&self, slot: SlotId, lease: LeaseRef) -> Option<Holding> {
+    pub(crate) fn holding(&self, slot: SlotId, lease: LeaseRef) -> Option<Holding> {
         self.held.get(&(slot, lease)).map(|(holding, _)| *holding)
     }
 
     /// The state of a lease at `now`. Returns `None` if any of its keys is lost.
-    pub(super) fn belief(&self, now: Instant, keys: &LeasedKeys) -> Option<Belief> {
+    pub(crate) fn belief(&self, now: Instant, keys: &LeasedKeys) -> Option<Belief> {
         let mut whole: Option<Belief> = None;
         for leased in keys.as_slice() {
             let view = self.get(leased.slot)?.slot.lease(now, leased.lease)?;
@@ -248,12 +248,12 @@ impl Slots {
     }
 
     /// Records at each key of a lease the deadline that its owner receives (law 13).
-    pub(super) fn promise(&mut self, keys: &LeasedKeys, until: Deadline) {
+    pub(crate) fn promise(&mut self, keys: &LeasedKeys, until: Deadline) {
         self.change(keys, |slot, lease| slot.record_promise(lease, until));
     }
 
     /// Changes a lease at each of its slots, without an event.
-    pub(super) fn change(
+    pub(crate) fn change(
         &mut self,
         keys: &LeasedKeys,
         mut change: impl FnMut(&mut Slot, LeaseRef),
@@ -311,7 +311,7 @@ impl Slots {
     }
 
     /// Tidies the next slot that lost a user outside of an event. Returns `false` if there are none left.
-    pub(super) fn tidy_left(&mut self, timers: &mut Timers, is_draining: bool) -> bool {
+    pub(crate) fn tidy_left(&mut self, timers: &mut Timers, is_draining: bool) -> bool {
         let Some(id) = self.left.pop() else {
             return false;
         };
@@ -321,7 +321,7 @@ impl Slots {
 
     /// Drops a slot that has nothing to do, calls [`Slots::rest`] when its last user has left, and schedules the next
     /// tick. A tick that is scheduled too early is kept: it has no effect except to schedule the right one.
-    pub(super) fn tidy(&mut self, id: SlotId, timers: &mut Timers, is_draining: bool) {
+    pub(crate) fn tidy(&mut self, id: SlotId, timers: &mut Timers, is_draining: bool) {
         let Some(entry) = self.entries.get_mut(id) else {
             return;
         };
@@ -368,7 +368,7 @@ impl Slots {
     }
 
     /// Queues a retiring service for [`Slots::take_emptied`] once its last slot is dropped.
-    pub(super) fn note_emptied(&mut self, service: &Service) {
+    pub(crate) fn note_emptied(&mut self, service: &Service) {
         if service.is_retiring.get() && service.slots.borrow().is_empty() {
             self.emptied.push(service.settings().name.clone());
             self.bell.engine.wake();
@@ -376,7 +376,7 @@ impl Slots {
     }
 
     /// The policies whose service must be closed, because it is retiring and has no slot.
-    pub(super) fn take_emptied(&mut self) -> Vec<PolicyName> {
+    pub(crate) fn take_emptied(&mut self) -> Vec<PolicyName> {
         std::mem::take(&mut self.emptied)
     }
 }
@@ -384,12 +384,12 @@ impl Slots {
 #[cfg(test)]
 impl Slots {
     /// The number of leases with an owner.
-    pub(super) fn held(&self) -> usize {
+    pub(crate) fn held(&self) -> usize {
         self.held.len()
     }
 
     /// The sizes of all collections, for tests that check for growth.
-    pub(super) fn sizes(&self) -> Vec<usize> {
+    pub(crate) fn sizes(&self) -> Vec<usize> {
         vec![
             self.entries.capacity(),
             self.held.capacity(),

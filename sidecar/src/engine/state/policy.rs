@@ -4,11 +4,8 @@ use std::{cell::RefCell, rc::Rc};
 
 use pawl_lock::{Instant, PolicyName, backend::Class};
 
-use super::{
-    EngineError, OpenError,
-    service::{Opened, Service},
-    settings::Settings,
-};
+use super::service::{Opened, Service};
+use crate::engine::{EngineError, OpenError, settings::Settings};
 
 /// A policy that the engine serves. Its terms change in place when its file does.
 #[derive(Debug)]
@@ -18,15 +15,15 @@ pub struct Policy {
 }
 
 #[derive(Debug)]
-pub(super) struct PolicyState {
+pub(crate) struct PolicyState {
     /// The newest settings that the engine accepted.
-    pub(super) settings: Rc<Settings>,
-    pub(super) phase: Phase,
+    pub(crate) settings: Rc<Settings>,
+    pub(crate) phase: Phase,
 }
 
 /// The phase of a policy. At most one [`Service`] is open for it in every phase.
 #[derive(Debug)]
-pub(super) enum Phase {
+pub(crate) enum Phase {
     Serving(Rc<Service>),
     /// Its backend could never be opened.
     Refused(OpenError),
@@ -42,7 +39,7 @@ pub(super) enum Phase {
 }
 
 impl Phase {
-    pub(super) fn service(&self) -> Option<&Rc<Service>> {
+    pub(crate) fn service(&self) -> Option<&Rc<Service>> {
         match self {
             Self::Serving(service) | Self::Removed(service) => Some(service),
             Self::Switching { old, .. } => Some(old),
@@ -52,7 +49,7 @@ impl Phase {
 }
 
 impl Policy {
-    pub(super) fn new(settings: Rc<Settings>, phase: Phase) -> Self {
+    pub(crate) fn new(settings: Rc<Settings>, phase: Phase) -> Self {
         Self {
             name: settings.name.clone(),
             state: RefCell::new(PolicyState { settings, phase }),
@@ -88,20 +85,20 @@ impl Policy {
         Some(service.backend.profile.class)
     }
 
-    pub(super) fn state(&self) -> &RefCell<PolicyState> {
+    pub(crate) fn state(&self) -> &RefCell<PolicyState> {
         &self.state
     }
 
-    pub(super) fn settings(&self) -> Rc<Settings> {
+    pub(crate) fn settings(&self) -> Rc<Settings> {
         Rc::clone(&self.state.borrow().settings)
     }
 
-    pub(super) fn service(&self) -> Option<Rc<Service>> {
+    pub(crate) fn service(&self) -> Option<Rc<Service>> {
         self.state.borrow().phase.service().map(Rc::clone)
     }
 
     /// When the remaining leases on the old backend are ended, if the backend is changing.
-    pub(super) fn switches_at(&self) -> Option<Instant> {
+    pub(crate) fn switches_at(&self) -> Option<Instant> {
         match &self.state.borrow().phase {
             Phase::Switching { until, .. } => Some(*until),
             Phase::Serving(_) | Phase::Refused(_) | Phase::Removed(_) => None,
@@ -109,12 +106,12 @@ impl Policy {
     }
 
     /// Whether callers can find it by its name.
-    pub(super) fn is_known(&self) -> bool {
+    pub(crate) fn is_known(&self) -> bool {
         !matches!(self.state.borrow().phase, Phase::Removed(_))
     }
 
     /// The service that grants new leases.
-    pub(super) fn serving(&self) -> Result<Rc<Service>, EngineError> {
+    pub(crate) fn serving(&self) -> Result<Rc<Service>, EngineError> {
         match &self.state.borrow().phase {
             Phase::Serving(service) => Ok(Rc::clone(service)),
             Phase::Refused(OpenError { reason, message }) => Err(EngineError::PolicyRefused {
@@ -130,7 +127,7 @@ impl Policy {
         }
     }
 
-    pub(super) fn draining(&self) -> EngineError {
+    pub(crate) fn draining(&self) -> EngineError {
         EngineError::PolicyDraining {
             policy: self.name.clone(),
         }

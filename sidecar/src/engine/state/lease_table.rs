@@ -15,10 +15,10 @@ use pawl_lock::{
 use tokio::sync::{oneshot, watch};
 
 use super::{
-    EngineError, IdMap, KeyGrant, LeaseEvent, LeaseId, Limit, SlotId,
-    ended::{End, Ended},
+    ended_leases::{End, Ended},
     service::Service,
 };
+use crate::engine::{EngineError, IdMap, KeyGrant, LeaseEvent, LeaseId, Limit, SlotId};
 
 /// Renewals of one lease that may be under way at a time. Each of them renews every key of the lease.
 const MAX_RENEWALS: usize = 64;
@@ -27,50 +27,50 @@ const RENEWALS_RETRY: Duration = Duration::from_millis(500);
 
 /// A lease that an application holds.
 #[derive(Debug)]
-pub(super) struct Lease {
-    pub(super) service: Rc<Service>,
-    pub(super) owner: Owner,
-    pub(super) mode: Mode,
-    pub(super) renew: Renew,
-    pub(super) ttl: Ttl,
-    pub(super) granted: Instant,
-    pub(super) granted_at: Wall,
-    pub(super) keys: LeasedKeys,
+pub(crate) struct Lease {
+    pub(crate) service: Rc<Service>,
+    pub(crate) owner: Owner,
+    pub(crate) mode: Mode,
+    pub(crate) renew: Renew,
+    pub(crate) ttl: Ttl,
+    pub(crate) granted: Instant,
+    pub(crate) granted_at: Wall,
+    pub(crate) keys: LeasedKeys,
     /// The connections that its grant was answered on, except those that were reset.
-    pub(super) connections: Vec<Weak<()>>,
+    pub(crate) connections: Vec<Weak<()>>,
     /// Whether its owner has shown that it read the grant.
-    pub(super) is_known: bool,
+    pub(crate) is_known: bool,
     /// Open streams that stand for its owner.
-    pub(super) attached: u32,
+    pub(crate) attached: u32,
     /// Whether it ends with a process, which runs for as long as the lease lives.
-    pub(super) is_bound: bool,
+    pub(crate) is_bound: bool,
     /// Shared with each renewal of a key that is under way, so that the references count them. Made by the first renewal.
-    pub(super) renewals: Option<Rc<()>>,
+    pub(crate) renewals: Option<Rc<()>>,
     /// Made by the first subscription.
-    pub(super) changes: Option<watch::Sender<Option<LeaseEvent>>>,
-    /// The mark to write when its run is done, if it is a lease of [`super::once`].
-    pub(super) mark: Option<Box<NewMark>>,
+    pub(crate) changes: Option<watch::Sender<Option<LeaseEvent>>>,
+    /// The mark to write when its run is done, if it is a lease of [`crate::engine::operations::once`].
+    pub(crate) mark: Option<Box<NewMark>>,
 }
 
 /// One key of a lease.
 #[derive(Clone, Debug)]
-pub(super) struct LeasedKey {
-    pub(super) slot: SlotId,
-    pub(super) lease: LeaseRef,
-    pub(super) key: Key,
-    pub(super) token: FencingToken,
+pub(crate) struct LeasedKey {
+    pub(crate) slot: SlotId,
+    pub(crate) lease: LeaseRef,
+    pub(crate) key: Key,
+    pub(crate) token: FencingToken,
 }
 
 /// The keys of a lease, in the order of their bytes.
 #[derive(Debug)]
-pub(super) enum LeasedKeys {
+pub(crate) enum LeasedKeys {
     One(LeasedKey),
     /// At least one.
     Several(Box<[LeasedKey]>),
 }
 
 impl LeasedKeys {
-    pub(super) fn as_slice(&self) -> &[LeasedKey] {
+    pub(crate) fn as_slice(&self) -> &[LeasedKey] {
         match self {
             Self::One(leased) => std::slice::from_ref(leased),
             Self::Several(keys) => keys,
@@ -78,12 +78,12 @@ impl LeasedKeys {
     }
 
     /// The slots of the keys, and the numbers that the slots know the lease by.
-    pub(super) fn ids(&self) -> Vec<(SlotId, LeaseRef)> {
+    pub(crate) fn ids(&self) -> Vec<(SlotId, LeaseRef)> {
         let keys = self.as_slice().iter();
         keys.map(|leased| (leased.slot, leased.lease)).collect()
     }
 
-    pub(super) fn grants(&self) -> Vec<KeyGrant> {
+    pub(crate) fn grants(&self) -> Vec<KeyGrant> {
         let grant = |leased: &LeasedKey| KeyGrant {
             key: leased.key.clone(),
             token: leased.token,
@@ -95,7 +95,7 @@ impl LeasedKeys {
 impl Lease {
     /// Whether the process that it is bound to runs, or a connection that it was granted on, or a stream that stands
     /// for its owner, is still open.
-    pub(super) fn has_living_owner(&self) -> bool {
+    pub(crate) fn has_living_owner(&self) -> bool {
         let is_open = |connection: &Weak<()>| connection.strong_count() > 0;
         self.is_bound || self.attached > 0 || self.connections.iter().any(is_open)
     }
@@ -112,9 +112,9 @@ impl Lease {
 }
 
 /// A slot's answer to a renewal.
-pub(super) type Renewed = Result<Deadline, RenewRefusal>;
+pub(crate) type Renewed = Result<Deadline, RenewRefusal>;
 /// The backend's answers about a released lease. Only [`Confirmation::Unknown`] is followed by another.
-pub(super) type Answers = watch::Receiver<Option<Confirmation>>;
+pub(crate) type Answers = watch::Receiver<Option<Confirmation>>;
 
 /// A released lease whose caller asked whether the backend had it until the end.
 #[derive(Debug)]
@@ -126,9 +126,9 @@ struct Unconfirmed {
 
 /// Every lease of the engine, with the calls on leases that wait for an answer of their slots.
 #[derive(Debug, Default)]
-pub(super) struct Leases {
+pub(crate) struct Leases {
     alive: IdMap<LeaseId, Lease>,
-    pub(super) ended: Ended,
+    pub(crate) ended: Ended,
     /// The callers of renewals, each with its share of [`Lease::renewals`].
     renewals: IdMap<RenewId, (oneshot::Sender<Renewed>, Rc<()>)>,
     last_renewal: u64,
@@ -138,35 +138,35 @@ pub(super) struct Leases {
 }
 
 impl Leases {
-    pub(super) fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.alive.len()
     }
 
-    pub(super) fn contains(&self, id: &LeaseId) -> bool {
+    pub(crate) fn contains(&self, id: &LeaseId) -> bool {
         self.alive.contains_key(id)
     }
 
-    pub(super) fn values(&self) -> impl Iterator<Item = &Lease> {
+    pub(crate) fn values(&self) -> impl Iterator<Item = &Lease> {
         self.alive.values()
     }
 
     /// A lease that has not ended; the error says how it ended.
-    pub(super) fn get(&self, id: &LeaseId) -> Result<&Lease, EngineError> {
+    pub(crate) fn get(&self, id: &LeaseId) -> Result<&Lease, EngineError> {
         self.alive.get(id).ok_or_else(|| self.ended.error(id))
     }
 
     /// See [`Leases::get`].
-    pub(super) fn get_mut(&mut self, id: &LeaseId) -> Result<&mut Lease, EngineError> {
+    pub(crate) fn get_mut(&mut self, id: &LeaseId) -> Result<&mut Lease, EngineError> {
         self.alive.get_mut(id).ok_or_else(|| self.ended.error(id))
     }
 
-    pub(super) fn insert(&mut self, id: LeaseId, lease: Lease) {
+    pub(crate) fn insert(&mut self, id: LeaseId, lease: Lease) {
         self.alive.insert(id, lease);
     }
 
     /// Removes a lease, remembers how it ended, notifies its subscribers and updates the metrics. The caller must notify the
     /// lease's slots.
-    pub(super) fn close(
+    pub(crate) fn close(
         &mut self,
         now: Instant,
         id: &LeaseId,
@@ -189,7 +189,7 @@ impl Leases {
 
     /// Enters a renewal for every key of a lease, and passes each to `push`. Each is counted until [`Leases::renewed`] has its
     /// answer.
-    pub(super) fn begin_renewals(
+    pub(crate) fn begin_renewals(
         &mut self,
         id: &LeaseId,
         mut push: impl FnMut(&LeasedKey, RenewId),
@@ -217,13 +217,13 @@ impl Leases {
     }
 
     /// A number for a renewal that has no caller.
-    pub(super) fn next_renewal(&mut self) -> RenewId {
+    pub(crate) fn next_renewal(&mut self) -> RenewId {
         self.last_renewal += 1;
         RenewId(self.last_renewal)
     }
 
     /// Hands a slot's answer to the caller of the renewal, if it has one.
-    pub(super) fn renewed(&mut self, id: RenewId, result: Renewed) {
+    pub(crate) fn renewed(&mut self, id: RenewId, result: Renewed) {
         if let Some((caller, _)) = self.renewals.remove(&id) {
             // Fails if the caller is gone. The renewal stands.
             let _ = caller.send(result);
@@ -232,7 +232,7 @@ impl Leases {
 
     /// Prepares for the backend's answers about a lease that is about to be released. If a caller has released it before in this
     /// way, returns the next answer, or `None` if the last one was that it is released.
-    pub(super) fn ask(&mut self, id: &LeaseId) -> Result<Option<Answers>, EngineError> {
+    pub(crate) fn ask(&mut self, id: &LeaseId) -> Result<Option<Answers>, EngineError> {
         if let Some(asked) = self.unconfirmed.get(id) {
             return Ok(Some(asked.answer.subscribe()));
         }
@@ -248,7 +248,7 @@ impl Leases {
     }
 
     /// Takes the backend's answer about one key of a released lease.
-    pub(super) fn confirmed(
+    pub(crate) fn confirmed(
         &mut self,
         now: Instant,
         leased: (SlotId, LeaseRef),
@@ -289,7 +289,7 @@ impl Leases {
 
     /// The memory that is used, for tests that look for growth.
     #[cfg(test)]
-    pub(super) fn sizes(&self) -> Vec<usize> {
+    pub(crate) fn sizes(&self) -> Vec<usize> {
         vec![
             self.alive.capacity(),
             self.ended.len(),

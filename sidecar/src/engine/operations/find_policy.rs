@@ -4,7 +4,7 @@ use std::rc::Rc;
 
 use pawl_lock::PolicyName;
 
-use super::{Engine, EngineError, Policy};
+use crate::engine::{Engine, EngineError, Policy};
 
 impl Engine {
     /// Finds a policy by its name, or the only one by `-`. A policy whose backend is refused is found too; calls on it then

@@ -13,15 +13,15 @@ use std::{
 use futures::future::LocalBoxFuture;
 use pawl_lock::slot::WaiterId;
 
-use super::{Engine, LeaseId, waiters::Outcome};
+use crate::engine::{Engine, LeaseId, state::waiters::Outcome};
 
 /// An acquire that was begun. Await it for the answer. Drop it to give up the place: a grant that raced is released at
 /// once. It is `Unpin` and has no task and no timer of its own.
 ///
 /// # Errors
-/// [`Held`](super::EngineError::Held), [`Done`](super::EngineError::Done), [`Backend`](super::EngineError::Backend),
-/// [`LostWhileAcquiring`](super::EngineError::LostWhileAcquiring), [`Limit`](super::EngineError::Limit),
-/// [`PolicyDraining`](super::EngineError::PolicyDraining), [`Draining`](super::EngineError::Draining).
+/// [`Held`](crate::engine::EngineError::Held), [`Done`](crate::engine::EngineError::Done), [`Backend`](crate::engine::EngineError::Backend),
+/// [`LostWhileAcquiring`](crate::engine::EngineError::LostWhileAcquiring), [`Limit`](crate::engine::EngineError::Limit),
+/// [`PolicyDraining`](crate::engine::EngineError::PolicyDraining), [`Draining`](crate::engine::EngineError::Draining).
 ///
 /// # Panics
 /// When polled again after it was ready.
@@ -31,7 +31,7 @@ pub struct WaiterHandle {
     stage: Stage,
 }
 
-pub(super) enum Stage {
+pub(crate) enum Stage {
     /// A waiter, and the `minHold` of its lease.
     Queued(WaiterId, Duration),
     /// The steps of [`super::once`], and their waiter when they have one.
@@ -40,11 +40,11 @@ pub(super) enum Stage {
 }
 
 impl WaiterHandle {
-    pub(super) const fn new(engine: Engine, stage: Stage) -> Self {
+    pub(crate) const fn new(engine: Engine, stage: Stage) -> Self {
         Self { engine, stage }
     }
 
-    pub(super) fn id(&self) -> Option<WaiterId> {
+    pub(crate) fn id(&self) -> Option<WaiterId> {
         match &self.stage {
             Stage::Queued(id, _) => Some(*id),
             Stage::Once(_, id) => id.get(),
@@ -105,7 +105,7 @@ pub struct AttachGuard {
 }
 
 impl AttachGuard {
-    pub(super) const fn new(engine: Engine, lease: LeaseId) -> Self {
+    pub(crate) const fn new(engine: Engine, lease: LeaseId) -> Self {
         Self { engine, lease }
     }
 }

@@ -9,16 +9,20 @@ use std::{
 
 use pawl_lock::{Instant, LossReason, PolicyName, slot::Event};
 
-use super::{
-    Engine, EngineError,
-    mailbox::Mailbox,
-    policy::{Phase, Policy, PolicyState},
-    service::{Opened, Service},
-    settings::{BackendConfig, OpenError, Opener, Settings},
-    state::EngineState,
-    timers::Due,
+use crate::{
+    engine::{
+        Engine, EngineError,
+        settings::{BackendConfig, OpenError, Opener, Settings},
+        state::{
+            EngineState,
+            mailbox::Mailbox,
+            policy::{Phase, Policy, PolicyState},
+            service::{Opened, Service},
+            timers::Due,
+        },
+    },
+    metrics::Metrics,
 };
-use crate::metrics::Metrics;
 
 /// How long the leases on an old backend may live on: long enough for work that is under way, short enough that whoever
 /// changed the policy sees the change happen.
@@ -178,7 +182,7 @@ impl EngineState {
     }
 
     /// Drains the slots without leases, of a service or all.
-    pub(super) fn drain_unused(&mut self, of: Option<&Rc<Service>>, reason: LossReason) {
+    pub(crate) fn drain_unused(&mut self, of: Option<&Rc<Service>>, reason: LossReason) {
         for id in self.slots.ids() {
             let is_unused = self.slots.get(id).is_some_and(|entry| {
                 entry.tally.leases() == 0 && of.is_none_or(|of| Rc::ptr_eq(of, &entry.service))
@@ -203,14 +207,14 @@ impl EngineState {
     }
 
     /// Gives the current terms of a service to its slots.
-    pub(super) fn renew_terms(&mut self, service: &Service) {
+    pub(crate) fn renew_terms(&mut self, service: &Service) {
         let terms = service.terms();
         self.slots
             .push_all(service, || Event::Terms(Arc::clone(&terms)));
     }
 
     /// Ends the leases on an old backend whose grace has passed.
-    pub(super) fn end_switch(&mut self, now: Instant, name: &PolicyName) {
+    pub(crate) fn end_switch(&mut self, now: Instant, name: &PolicyName) {
         let Some(policy) = self.policies.get(name).map(Rc::clone) else {
             return;
         };
@@ -226,7 +230,7 @@ impl EngineState {
 
     /// Closes the services that have lost their last slot, and opens the next backend of a policy that changes it.
     /// `true` if there were any.
-    pub(super) fn close_emptied(&mut self, metrics: &Metrics) -> bool {
+    pub(crate) fn close_emptied(&mut self, metrics: &Metrics) -> bool {
         let emptied = self.slots.take_emptied();
         let has_emptied = !emptied.is_empty();
         for name in emptied {
@@ -270,12 +274,12 @@ impl EngineState {
         service
     }
 
-    /// The names that callers can use, sorted, at most [`super::MAX_LISTED`].
-    pub(super) fn known_policies(&self) -> Vec<PolicyName> {
+    /// The names that callers can use, sorted, at most [`crate::engine::MAX_LISTED`].
+    pub(crate) fn known_policies(&self) -> Vec<PolicyName> {
         self.policies
             .values()
             .filter(|policy| policy.is_known())
-            .take(super::MAX_LISTED)
+            .take(crate::engine::MAX_LISTED)
             .map(|policy| policy.name().clone())
             .collect()
     }

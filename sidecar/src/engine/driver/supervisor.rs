@@ -6,8 +6,13 @@ use pawl_kit::clock::Clock;
 use pawl_lock::{BackendError, backend::Events};
 use rand::RngExt;
 
-use super::{Engine, health::Health, service::Service};
-use crate::metrics::Operation;
+use crate::{
+    engine::{
+        Engine,
+        state::{health::Health, service::Service},
+    },
+    metrics::Operation,
+};
 
 /// The time between two checks of a healthy backend.
 const INTERVAL: Duration = Duration::from_secs(30);
@@ -21,7 +26,7 @@ const IDLE: (Duration, u32) = (Duration::from_mins(1), 6);
 const IDLE_INTERVAL: Duration = Duration::from_mins(10);
 
 /// Runs until the service is closed.
-pub(super) async fn keep(engine: Engine, service: Rc<Service>) {
+pub(crate) async fn keep(engine: Engine, service: Rc<Service>) {
     let clock = engine.clock();
     let kept = async {
         loop {

@@ -10,7 +10,7 @@ use pawl_lock::{
 
 /// The health of a backend at its last check.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub(super) enum Health {
+pub(crate) enum Health {
     /// Not checked yet.
     #[default]
     Unknown,
@@ -27,7 +27,7 @@ pub(super) enum Health {
 
 impl Health {
     /// The health that a check shows.
-    pub(super) fn of(result: Result<Vec<Finding>, BackendError>) -> Self {
+    pub(crate) fn of(result: Result<Vec<Finding>, BackendError>) -> Self {
         match result {
             Ok(findings) if findings.iter().any(|finding| finding.is_fatal) => {
                 Self::Unsafe(findings)
@@ -41,7 +41,7 @@ impl Health {
     }
 
     /// Whether the backend grants locks; nothing before the first check.
-    pub(super) const fn is_ready(&self) -> Option<bool> {
+    pub(crate) const fn is_ready(&self) -> Option<bool> {
         match self {
             Self::Unknown => None,
             Self::Ready(_) => Some(true),
@@ -50,7 +50,7 @@ impl Health {
     }
 
     /// The reason of the condition `BackendReady`.
-    pub(super) fn reason(&self) -> &'static str {
+    pub(crate) fn reason(&self) -> &'static str {
         match self {
             Self::Unknown => reasons::UNKNOWN,
             Self::Ready(_) => reasons::CONNECTED,
@@ -64,7 +64,7 @@ impl Health {
 
     /// Whether other sidecars can ask this one for a hold that it keeps idle. They cannot through a pooler, or without
     /// the right to publish and subscribe.
-    pub(super) fn can_be_asked(&self) -> bool {
+    pub(crate) fn can_be_asked(&self) -> bool {
         let silent = [reasons::HINTS_FORBIDDEN, reasons::POOLER_DETECTED];
         !self
             .findings()
@@ -73,7 +73,7 @@ impl Health {
     }
 
     /// The findings of the check, fatal or not.
-    pub(super) fn findings(&self) -> &[Finding] {
+    pub(crate) fn findings(&self) -> &[Finding] {
         match self {
             Self::Ready(findings) | Self::Unsafe(findings) => findings,
             Self::Unknown | Self::Down { .. } => &[],

@@ -18,7 +18,7 @@ use pawl_lock::{
     slot::{Event, Slot},
 };
 
-use super::{Engine, EngineError, LeaseId, SlotId, state::EngineState};
+use crate::engine::{Engine, EngineError, LeaseId, SlotId, state::EngineState};
 
 /// A caller's connection: open for as long as this value lives.
 #[derive(Debug, Default)]
@@ -121,7 +121,7 @@ impl Engine {
 
 impl EngineState {
     /// The slots with a lease whose owner is known to live.
-    pub(super) fn slots_of_living_owners(&self) -> HashSet<SlotId> {
+    pub(crate) fn slots_of_living_owners(&self) -> HashSet<SlotId> {
         let alive = self
             .leases
             .values()
@@ -131,7 +131,7 @@ impl EngineState {
     }
 
     /// Releases the leases whose processes ended.
-    pub(super) fn release_bound(&mut self, cx: &mut Context<'_>, now: Instant) {
+    pub(crate) fn release_bound(&mut self, cx: &mut Context<'_>, now: Instant) {
         while let Poll::Ready(Some(orphan)) = self.bound.poll_next_unpin(cx) {
             if let Some(id) = orphan {
                 self.give_up(now, &id);

@@ -12,15 +12,15 @@ use pawl_lock::{
     slot::WaiterId,
 };
 
-use super::{
-    Engine, EngineError, LeaseId, Limit, Options, Policy, WaiterHandle,
-    ended::End,
-    handle::Stage,
-    options::{Times, within},
-    service::Service,
-    waiters::Outcome,
+use super::handle::Stage;
+use crate::{
+    engine::{
+        Engine, EngineError, LeaseId, Limit, Options, Policy, WaiterHandle,
+        options::{Times, within},
+        state::{ended_leases::End, service::Service, waiters::Outcome},
+    },
+    metrics::Operation,
 };
-use crate::metrics::Operation;
 
 /// How long a mark counts if the caller does not say.
 pub const DEFAULT_KEEP: Duration = Duration::from_hours(24);
@@ -41,7 +41,7 @@ impl Drop for Undelivered<'_> {
 
 impl Engine {
     /// Begins the acquire of a run.
-    pub(super) fn begin_once(
+    pub(crate) fn begin_once(
         &self,
         policy: &Rc<Policy>,
         key: Key,

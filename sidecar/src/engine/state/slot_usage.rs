@@ -7,7 +7,7 @@ use super::service::Service;
 
 /// The users of one slot. They count for the slot's policy too.
 #[derive(Debug)]
-pub(super) struct Tally {
+pub(crate) struct Tally {
     service: Rc<Service>,
     leases: Cell<u32>,
     waiters: Cell<u32>,
@@ -16,15 +16,15 @@ pub(super) struct Tally {
 /// A waiter of a slot, counted for as long as this value lives.
 #[derive(Debug)]
 #[must_use = "dropping it counts the waiter out"]
-pub(super) struct WaiterCount(Rc<Tally>);
+pub(crate) struct WaiterCount(Rc<Tally>);
 
 /// A lease or a taken key of a slot, counted for as long as this value lives.
 #[derive(Debug)]
 #[must_use = "dropping it counts the lease out"]
-pub(super) struct LeaseCount(Rc<Tally>);
+pub(crate) struct LeaseCount(Rc<Tally>);
 
 impl Tally {
-    pub(super) fn new(service: Rc<Service>) -> Rc<Self> {
+    pub(crate) fn new(service: Rc<Service>) -> Rc<Self> {
         Rc::new(Self {
             service,
             leases: Cell::new(0),
@@ -33,19 +33,19 @@ impl Tally {
     }
 
     /// The number of leases and taken keys.
-    pub(super) fn leases(&self) -> u32 {
+    pub(crate) fn leases(&self) -> u32 {
         self.leases.get()
     }
 
-    pub(super) fn waiters(&self) -> u32 {
+    pub(crate) fn waiters(&self) -> u32 {
         self.waiters.get()
     }
 
-    pub(super) fn is_unused(&self) -> bool {
+    pub(crate) fn is_unused(&self) -> bool {
         self.leases() + self.waiters() == 0
     }
 
-    pub(super) fn add_waiter(self: &Rc<Self>) -> WaiterCount {
+    pub(crate) fn add_waiter(self: &Rc<Self>) -> WaiterCount {
         self.enter();
         self.waiters.set(self.waiters() + 1);
         let service = &self.service;
@@ -54,7 +54,7 @@ impl Tally {
         WaiterCount(Rc::clone(self))
     }
 
-    pub(super) fn add_lease(self: &Rc<Self>) -> LeaseCount {
+    pub(crate) fn add_lease(self: &Rc<Self>) -> LeaseCount {
         self.enter();
         self.leases.set(self.leases() + 1);
         self.service.metrics.held.inc();

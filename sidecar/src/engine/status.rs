@@ -10,7 +10,10 @@ use prometheus::IntGauge;
 use serde::Serialize;
 use serde_json::Value;
 
-use super::{EngineError, OpenError, Policy, health::Health, policy::Phase};
+use super::{
+    EngineError, OpenError, Policy,
+    state::{health::Health, policy::Phase},
+};
 
 /// The newest report, for the admin server on any thread. Cheap to clone.
 #[derive(Clone, Debug)]

@@ -8,17 +8,19 @@ use pawl_lock::{
     slot::{Event, WaiterId},
 };
 
-use super::{
+use crate::engine::{
     EngineError, SlotId,
     error::RETRY,
-    leases::{LeasedKey, LeasedKeys},
-    state::EngineState,
-    timers::Due,
+    state::{
+        EngineState,
+        lease_table::{LeasedKey, LeasedKeys},
+        timers::Due,
+    },
 };
 
 impl EngineState {
     /// Goes on to the next key.
-    pub(super) fn ask_next(&mut self, id: WaiterId, key: Key) {
+    pub(crate) fn ask_next(&mut self, id: WaiterId, key: Key) {
         let Some(waiter) = self.waiters.get(id) else {
             return;
         };
@@ -33,7 +35,7 @@ impl EngineState {
     }
 
     /// Makes the lease, now that all keys are taken.
-    pub(super) fn complete_several(&mut self, now: Instant, id: WaiterId) {
+    pub(crate) fn complete_several(&mut self, now: Instant, id: WaiterId) {
         let Some(waiter) = self.waiters.get_mut(id) else {
             return;
         };
@@ -51,7 +53,7 @@ impl EngineState {
     }
 
     /// A taken key was lost while others were waited for: the waiter fails.
-    pub(super) fn taken_was_lost(
+    pub(crate) fn taken_was_lost(
         &mut self,
         id: WaiterId,
         (slot, lease): (SlotId, LeaseRef),
@@ -76,7 +78,7 @@ impl EngineState {
     }
 
     /// Releases the taken keys of a waiter that ends without a lease.
-    pub(super) fn give_back_taken(&mut self, id: WaiterId) {
+    pub(crate) fn give_back_taken(&mut self, id: WaiterId) {
         let waiter = self.waiters.get_mut(id);
         let several = waiter.and_then(|waiter| waiter.several.take());
         for leased in several.map(|several| several.taken).unwrap_or_default() {
@@ -85,7 +87,7 @@ impl EngineState {
     }
 
     /// Renews the taken keys of a waiter whose owner renews by hand. The owner cannot do so before it has the lease.
-    pub(super) fn keep_taken(&mut self, now: Instant, id: WaiterId) {
+    pub(crate) fn keep_taken(&mut self, now: Instant, id: WaiterId) {
         let waiter = self.waiters.get(id);
         let Some(several) = waiter.and_then(|waiter| waiter.several.as_ref()) else {
             return;
@@ -103,7 +105,7 @@ impl EngineState {
     }
 
     /// Sets the timer of the next [`EngineState::keep_taken`].
-    pub(super) fn keep_taken_later(&mut self, now: Instant, id: WaiterId) {
+    pub(crate) fn keep_taken_later(&mut self, now: Instant, id: WaiterId) {
         if let Some(waiter) = self.waiters.get(id)
             && waiter.renew == Renew::Manual
         {

@@ -18,11 +18,13 @@ use pawl_lock::{
 use tokio::task::JoinSet;
 
 use super::{
-    Ending, Engine, EngineError, OnTerm, keeper,
-    service::Service,
-    state::{EngineState, Stage},
-    timers::Due,
+    Ending, Engine, EngineError, OnTerm,
+    state::{EngineState, Stage, service::Service, timers::Due},
 };
+
+mod executor;
+mod settle;
+mod supervisor;
 
 /// How long the backends have to confirm releases at the end.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -106,7 +108,7 @@ impl Engine {
             self.inner.is_stale.set(true);
         }
         for service in std::mem::take(&mut state.opened) {
-            keepers.spawn_local(keeper::keep(self.clone(), service));
+            keepers.spawn_local(supervisor::keep(self.clone(), service));
         }
         self.report(&state);
         let is_over = match state.stage {
@@ -198,7 +200,7 @@ impl EngineState {
     }
 
     /// Ends the leases that outlived the grace of the drain.
-    pub(super) fn end_leases(&mut self) {
+    pub(crate) fn end_leases(&mut self) {
         let is_releasing = self.stage == Stage::Draining(OnTerm::Release);
         let alive = self.slots_of_living_owners();
         for id in self.slots.ids() {

@@ -4,11 +4,12 @@ use std::{collections::BTreeSet, sync::Arc};
 
 use pawl_lock::{Instant, PolicyName, slot::WaiterId};
 
-use super::{SlotId, mailbox::Bell};
+use super::mailbox::Bell;
+use crate::engine::SlotId;
 
 /// Work that is due at an instant.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub(super) enum Due {
+pub(crate) enum Due {
     /// A slot's tick.
     Slot(SlotId),
     /// The renewal of the keys that a waiter has taken while it waits for others.
@@ -23,15 +24,15 @@ pub(super) enum Due {
 
 /// The engine's timers. Its task sleeps until the first of them.
 #[derive(Debug)]
-pub(super) struct Timers {
+pub(crate) struct Timers {
     due: BTreeSet<(Instant, Due)>,
     /// The end of that sleep. It stays when its timer is cancelled, so that most new timers need not wake the task.
-    pub(super) alarm: Option<Instant>,
+    pub(crate) alarm: Option<Instant>,
     bell: Arc<Bell>,
 }
 
 impl Timers {
-    pub(super) const fn new(bell: Arc<Bell>) -> Self {
+    pub(crate) const fn new(bell: Arc<Bell>) -> Self {
         Self {
             due: BTreeSet::new(),
             alarm: None,
@@ -39,29 +40,29 @@ impl Timers {
         }
     }
 
-    pub(super) fn set(&mut self, at: Instant, due: Due) {
+    pub(crate) fn set(&mut self, at: Instant, due: Due) {
         self.wake_by(at);
         self.due.insert((at, due));
     }
 
     /// Wakes the engine's task if it would sleep beyond `at`.
-    pub(super) fn wake_by(&self, at: Instant) {
+    pub(crate) fn wake_by(&self, at: Instant) {
         if self.alarm.is_none_or(|alarm| at < alarm) {
             self.bell.engine.wake();
         }
     }
 
-    pub(super) fn cancel(&mut self, at: Instant, due: Due) {
+    pub(crate) fn cancel(&mut self, at: Instant, due: Due) {
         self.due.remove(&(at, due));
     }
 
     /// The instant of the first timer.
-    pub(super) fn next(&self) -> Option<Instant> {
+    pub(crate) fn next(&self) -> Option<Instant> {
         self.due.first().map(|(at, _)| *at)
     }
 
     /// Takes the first timer whose instant has passed at `now`.
-    pub(super) fn take_due(&mut self, now: Instant) -> Option<Due> {
+    pub(crate) fn take_due(&mut self, now: Instant) -> Option<Due> {
         if self.next()? > now {
             return None;
         }
@@ -69,7 +70,7 @@ impl Timers {
     }
 
     #[cfg(test)]
-    pub(super) fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.due.len()
     }
 }

@@ -3,9 +3,9 @@
 use pawl_kit::clock::Clock;
 use pawl_lock::{Instant, LeaseRef, LossReason, slot::Event};
 
-use super::{
-    AttachGuard, Engine, EngineError, LeaseEvent, LeaseEvents, LeaseId, LeaseInfo, leases::Lease,
-    slots::Slots, state::EngineState,
+use crate::engine::{
+    AttachGuard, Engine, EngineError, LeaseEvent, LeaseEvents, LeaseId, LeaseInfo,
+    state::{EngineState, lease_table::Lease, slots::Slots},
 };
 
 impl Engine {
@@ -46,7 +46,7 @@ impl Engine {
 
 impl Lease {
     /// The answer that its owner gets, which is a promise (law 13). Nothing if one of its keys is lost.
-    pub(super) fn promise(
+    pub(crate) fn promise(
         &self,
         now: Instant,
         lease_id: LeaseId,
@@ -74,14 +74,14 @@ impl Lease {
 
 impl EngineState {
     /// A lease as it is at `now`.
-    pub(super) fn touch(&mut self, now: Instant, id: &LeaseId) -> Result<LeaseInfo, EngineError> {
+    pub(crate) fn touch(&mut self, now: Instant, id: &LeaseId) -> Result<LeaseInfo, EngineError> {
         self.for_keys(id, Event::Touch)?;
         self.settle(now);
         self.info(now, id)
     }
 
     /// Lists an event for each key of a lease.
-    pub(super) fn for_keys(
+    pub(crate) fn for_keys(
         &mut self,
         id: &LeaseId,
         event: impl Fn(LeaseRef) -> Event,
@@ -94,7 +94,7 @@ impl EngineState {
     }
 
     /// A lease whose events were settled at `now`.
-    pub(super) fn info(&mut self, now: Instant, id: &LeaseId) -> Result<LeaseInfo, EngineError> {
+    pub(crate) fn info(&mut self, now: Instant, id: &LeaseId) -> Result<LeaseInfo, EngineError> {
         let reason = LossReason::Expired;
         let info = self
             .leases
@@ -104,7 +104,7 @@ impl EngineState {
     }
 
     /// Publishes a lease's state to its subscriptions.
-    pub(super) fn publish(&mut self, now: Instant, id: LeaseId) {
+    pub(crate) fn publish(&mut self, now: Instant, id: LeaseId) {
         let Ok(lease) = self.leases.get(&id) else {
             return;
         };
@@ -126,7 +126,7 @@ impl EngineState {
     }
 
     /// Counts a stream that stands for the owner in or out.
-    pub(super) fn attach(
+    pub(crate) fn attach(
         &mut self,
         now: Instant,
         id: &LeaseId,

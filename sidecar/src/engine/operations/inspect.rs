@@ -5,14 +5,18 @@ use pawl_lock::{
     token::LEASES_PER_HOLD,
 };
 
-use super::{
-    Engine, EngineError, FieldProblem, HolderInfo, KeyInfo, KeyRow, LeaseRow, MAX_LISTED, Policy,
-    PolicyView, SlotId,
-    service::Service,
-    slots::{Entry, Holding},
-    state::EngineState,
+use crate::{
+    engine::{
+        Engine, EngineError, FieldProblem, HolderInfo, KeyInfo, KeyRow, LeaseRow, MAX_LISTED,
+        Policy, PolicyView, SlotId,
+        state::{
+            EngineState,
+            service::Service,
+            slots::{Entry, Holding},
+        },
+    },
+    metrics::Operation,
 };
-use crate::metrics::Operation;
 
 /// How many milliseconds the clock of a server may be ahead of this machine's: a day, which is more than a wrong time zone.
 const MAX_AHEAD_MS: i64 = 24 * 3_600 * 1_000;
@@ -127,7 +131,7 @@ impl Engine {
     }
 
     /// Awaits a call that is made without a slot, at most for the timeout of the policy's calls.
-    pub(super) async fn ask<T>(
+    pub(crate) async fn ask<T>(
         &self,
         service: &Service,
         operation: Operation,

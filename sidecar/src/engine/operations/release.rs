@@ -5,8 +5,9 @@ use pawl_lock::{
     slot::{Confirmation, Event},
 };
 
-use super::{
-    Engine, EngineError, LeaseId, SlotId, ended::End, leases::Answers, state::EngineState,
+use crate::engine::{
+    Engine, EngineError, LeaseId, SlotId,
+    state::{EngineState, ended_leases::End, lease_table::Answers},
 };
 
 impl Engine {
@@ -95,13 +96,13 @@ impl EngineState {
     }
 
     /// [`EngineState::release`] for an owner that is gone.
-    pub(super) fn give_up(&mut self, now: Instant, id: &LeaseId) {
+    pub(crate) fn give_up(&mut self, now: Instant, id: &LeaseId) {
         // An error means that the lease ended before.
         let _ = self.release(now, id, false);
     }
 
     /// A slot lost one key of a lease, which ends the whole lease.
-    pub(super) fn lost(
+    pub(crate) fn lost(
         &mut self,
         now: Instant,
         id: LeaseId,

@@ -8,52 +8,51 @@ use pawl_lock::{
     slot::{NewWaiter, WaiterId},
 };
 
-use super::{
-    EngineError, IdMap, LeaseInfo, SlotId, leases::LeasedKey, service::Service, tally::WaiterCount,
-};
+use super::{lease_table::LeasedKey, service::Service, slot_usage::WaiterCount};
+use crate::engine::{EngineError, IdMap, LeaseInfo, SlotId};
 
 /// The answer that a caller gets.
-pub(super) type Outcome = Result<LeaseInfo, EngineError>;
+pub(crate) type Outcome = Result<LeaseInfo, EngineError>;
 
 /// A caller, from its acquire until it has taken the answer.
 #[derive(Debug)]
-pub(super) struct Waiter {
-    pub(super) service: Rc<Service>,
-    pub(super) owner: Owner,
-    pub(super) mode: Mode,
-    pub(super) renew: Renew,
-    pub(super) attached: bool,
-    pub(super) ttl: Ttl,
-    pub(super) started: Instant,
-    pub(super) wait_until: Instant,
-    pub(super) max_hold: Duration,
+pub(crate) struct Waiter {
+    pub(crate) service: Rc<Service>,
+    pub(crate) owner: Owner,
+    pub(crate) mode: Mode,
+    pub(crate) renew: Renew,
+    pub(crate) attached: bool,
+    pub(crate) ttl: Ttl,
+    pub(crate) started: Instant,
+    pub(crate) wait_until: Instant,
+    pub(crate) max_hold: Duration,
     /// The slot that it waits at, and the number that the slot knows it by.
-    pub(super) at: SlotId,
-    pub(super) queued_as: WaiterId,
+    pub(crate) at: SlotId,
+    pub(crate) queued_as: WaiterId,
     /// Set while the slot has it, in its queue or in a call.
-    pub(super) queued: Option<WaiterCount>,
+    pub(crate) queued: Option<WaiterCount>,
     /// Of several keys, those before and after the one that it waits for.
-    pub(super) several: Option<Box<Several>>,
-    pub(super) progress: Progress,
+    pub(crate) several: Option<Box<Several>>,
+    pub(crate) progress: Progress,
 }
 
 /// Of a waiter for several keys, those before and after the one that it waits for.
 #[derive(Debug, Default)]
-pub(super) struct Several {
+pub(crate) struct Several {
     /// Still to be taken, the next one last.
-    pub(super) rest: Vec<Key>,
-    pub(super) taken: Vec<LeasedKey>,
+    pub(crate) rest: Vec<Key>,
+    pub(crate) taken: Vec<LeasedKey>,
 }
 
 #[derive(Debug)]
-pub(super) enum Progress {
+pub(crate) enum Progress {
     Waiting(Waker),
     Done(Box<Outcome>),
 }
 
 impl Waiter {
     /// The waiter as its slot receives it.
-    pub(super) fn for_slot(&self, may_retain: bool) -> NewWaiter {
+    pub(crate) fn for_slot(&self, may_retain: bool) -> NewWaiter {
         NewWaiter {
             waiter: self.queued_as,
             mode: self.mode,
@@ -75,7 +74,7 @@ impl Waiter {
 
 /// Every waiter of the engine.
 #[derive(Debug, Default)]
-pub(super) struct Waiters {
+pub(crate) struct Waiters {
     all: IdMap<WaiterId, Waiter>,
     /// Of a waiter for several keys that waits for a later one: its number at that slot to its own.
     aliases: IdMap<WaiterId, WaiterId>,
@@ -83,37 +82,37 @@ pub(super) struct Waiters {
 }
 
 impl Waiters {
-    pub(super) fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.all.len()
     }
 
     /// A number that was not used before.
-    pub(super) const fn next_waiter(&mut self) -> WaiterId {
+    pub(crate) const fn next_waiter(&mut self) -> WaiterId {
         self.last_waiter += 1;
         WaiterId(self.last_waiter)
     }
 
     /// Enters a waiter under the number that its first slot knows it by.
-    pub(super) fn insert(&mut self, waiter: Waiter) -> WaiterId {
+    pub(crate) fn insert(&mut self, waiter: Waiter) -> WaiterId {
         let id = waiter.queued_as;
         self.all.insert(id, waiter);
         id
     }
 
-    pub(super) fn get(&self, id: WaiterId) -> Option<&Waiter> {
+    pub(crate) fn get(&self, id: WaiterId) -> Option<&Waiter> {
         self.all.get(&id)
     }
 
-    pub(super) fn get_mut(&mut self, id: WaiterId) -> Option<&mut Waiter> {
+    pub(crate) fn get_mut(&mut self, id: WaiterId) -> Option<&mut Waiter> {
         self.all.get_mut(&id)
     }
 
-    pub(super) fn remove(&mut self, id: WaiterId) -> Option<Waiter> {
+    pub(crate) fn remove(&mut self, id: WaiterId) -> Option<Waiter> {
         self.all.remove(&id)
     }
 
     /// Moves a waiter for several keys to the slot of its next key, under a new number there.
-    pub(super) fn move_to(&mut self, id: WaiterId, slot: SlotId) {
+    pub(crate) fn move_to(&mut self, id: WaiterId, slot: SlotId) {
         let alias = self.next_waiter();
         if let Some(waiter) = self.all.get_mut(&id) {
             waiter.at = slot;
@@ -123,7 +122,7 @@ impl Waiters {
     }
 
     /// The waiter that a slot knows by this number. The slot has answered it, so its alias is dropped.
-    pub(super) fn answered(&mut self, queued_as: WaiterId) -> WaiterId {
+    pub(crate) fn answered(&mut self, queued_as: WaiterId) -> WaiterId {
         if self.aliases.is_empty() {
             return queued_as;
         }
@@ -131,7 +130,7 @@ impl Waiters {
     }
 
     /// Takes a waiter out of its slot's queue. Nothing if it is in none.
-    pub(super) fn stop_waiting(&mut self, id: WaiterId) -> Option<(SlotId, WaiterId, WaiterCount)> {
+    pub(crate) fn stop_waiting(&mut self, id: WaiterId) -> Option<(SlotId, WaiterId, WaiterCount)> {
         let waiter = self.all.get_mut(&id)?;
         let queued = waiter.queued.take()?;
         self.aliases.remove(&waiter.queued_as);
@@ -139,7 +138,7 @@ impl Waiters {
     }
 
     /// Sets the answer, counts a refusal, and wakes the caller.
-    pub(super) fn finish(&mut self, id: WaiterId, outcome: Outcome) {
+    pub(crate) fn finish(&mut self, id: WaiterId, outcome: Outcome) {
         let Some(waiter) = self.all.get_mut(&id) else {
             return;
         };
@@ -153,7 +152,7 @@ impl Waiters {
     }
 
     /// Takes the answer, once: the waiter is removed with it.
-    pub(super) fn take_outcome(&mut self, id: WaiterId) -> Option<Outcome> {
+    pub(crate) fn take_outcome(&mut self, id: WaiterId) -> Option<Outcome> {
         if self.all.get(&id)?.is_waiting() {
             return None;
         }
@@ -164,7 +163,7 @@ impl Waiters {
     }
 
     /// Sets the waker that [`Waiters::finish`] wakes.
-    pub(super) fn set_waker(&mut self, id: WaiterId, waker: &Waker) {
+    pub(crate) fn set_waker(&mut self, id: WaiterId, waker: &Waker) {
         if let Some(waiter) = self.all.get_mut(&id)
             && let Progress::Waiting(known) = &mut waiter.progress
         {
@@ -173,7 +172,7 @@ impl Waiters {
     }
 
     /// The waiters without an answer, of a service or all, the newest first.
-    pub(super) fn waiting(&self, of: Option<&Rc<Service>>) -> Vec<WaiterId> {
+    pub(crate) fn waiting(&self, of: Option<&Rc<Service>>) -> Vec<WaiterId> {
         let is_of = |waiter: &Waiter| {
             waiter.is_waiting() && of.is_none_or(|service| Rc::ptr_eq(service, &waiter.service))
         };
@@ -187,12 +186,12 @@ impl Waiters {
 
     /// The memory that is used, for tests that look for growth.
     #[cfg(test)]
-    pub(super) fn sizes(&self) -> Vec<usize> {
+    pub(crate) fn sizes(&self) -> Vec<usize> {
         vec![self.all.capacity(), self.aliases.capacity()]
     }
 
     #[cfg(test)]
-    pub(super) fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.all.is_empty() && self.aliases.is_empty()
     }
 }

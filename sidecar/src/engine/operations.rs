@@ -1,0 +1,14 @@
+//! The operations of the [`Engine`](super::Engine), one file for each.
+
+pub(super) mod acquire;
+pub(super) mod apply_policy;
+pub(super) mod find_policy;
+pub(super) mod get_lease;
+pub(super) mod grant;
+pub(super) mod handle;
+pub(super) mod inspect;
+pub(super) mod multi_key;
+pub(super) mod once;
+pub(super) mod owner_liveness;
+pub(super) mod release;
+pub(super) mod renew;
