@@ -123,10 +123,8 @@ fn two_commands_never_run_at_once() {
     never_two_commands(&backend, 5, 8);
 }
 
-mod test_all {
-    #[test]
-    fn two_commands_never_run_at_once_in_a_thousand_faults_on_a_safe_backend() {
-        let (_etcd, backend) = super::etcd();
-        super::never_two_commands(&backend, 10, 100);
-    }
+#[test]
+fn two_commands_never_run_at_once_in_a_thousand_faults_on_a_safe_backend() {
+    let (_etcd, backend) = etcd();
+    never_two_commands(&backend, 10, 100);
 }

@@ -468,7 +468,7 @@ fn a_missing_heartbeat_that_counts_as_stopped_makes_two_holders() {
 }
 
 /// These take a minute or more.
-mod test_all {
+mod larger_bounds {
     use super::{Flaw, is_found, is_safe};
 
     #[test]

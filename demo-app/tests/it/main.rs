@@ -8,8 +8,10 @@
 
 mod bank;
 mod cli;
+mod demos;
 mod fences;
 mod load;
+mod page;
 mod pawl;
 mod postgres;
 mod race;
@@ -18,9 +20,3 @@ mod refusals;
 mod stores;
 mod support;
 mod typed;
-
-/// For `make test-all` alone.
-mod test_all {
-    mod demos;
-    mod page;
-}

@@ -42,51 +42,49 @@ use kube::Kube;
 
 type Test = (&'static str, fn(&Kube));
 
-/// Lists tests with their names. Those after `test_all` are for `make test-all` alone.
+/// Pairs each test with its name.
 macro_rules! tests {
-    (@name test_all $test:path) => { concat!("test_all::", stringify!($test)) };
-    (@name $test:path) => { stringify!($test) };
-    ($($([$all:ident])? $test:path),+ $(,)?) => {
-        &[$((tests!(@name $($all)? $test), $test)),+]
+    ($($test:path),+ $(,)?) => {
+        &[$((stringify!($test), $test)),+]
     };
 }
 
 /// All tests. The first one installs the chart that the following ones need, and the last but one uninstalls it.
 const TESTS: &[Test] = tests![
-    [test_all] install::one_replica_leads_however_many_there_are,
+    install::one_replica_leads_however_many_there_are,
     install::helm_test_passes,
-    [test_all] monitoring::prometheus_finds_both_operators,
-    [test_all] policies::every_example_is_accepted,
-    [test_all] policies::every_refused_policy_is_refused_with_its_message,
+    monitoring::prometheus_finds_both_operators,
+    policies::every_example_is_accepted,
+    policies::every_refused_policy_is_refused_with_its_message,
     policies::a_change_is_live_within_five_seconds,
     injection::a_pod_without_the_label_gets_nothing,
     injection::a_job_locks_with_its_first_request_and_completes,
     injection::a_bad_annotation_refuses_the_pod_with_the_reason,
-    [test_all] jobs::the_pages_migrate_once_run_a_cron_job_once_and_elect_one_leader,
-    [test_all] bank::money_is_lost_without_a_lock,
+    jobs::the_pages_migrate_once_run_a_cron_job_once_and_elect_one_leader,
+    bank::money_is_lost_without_a_lock,
     bank::nothing_is_lost_while_scaled_one_five_two,
-    [test_all] bank::nothing_is_lost_with_any_backend,
-    [test_all] holders::an_evicted_holder_hands_over,
+    bank::nothing_is_lost_with_any_backend,
+    holders::an_evicted_holder_hands_over,
     holders::a_deleted_holder_hands_over,
     holders::an_application_that_ignores_sigterm_keeps_its_key,
-    [test_all] holders::a_holder_that_dies_or_hangs_is_followed_by_another,
-    [test_all] holders::a_crashed_application_has_its_key_again_after_a_ttl,
-    [test_all] holders::running_leases_keep_their_terms,
-    [test_all] mesh::a_pod_of_a_mesh_locks_from_its_first_to_its_last_moment,
-    [test_all] secrets::a_rotated_password_is_used_without_a_restart,
-    [test_all] secrets::a_bad_certificate_is_refused_and_a_new_authority_trusted_without_a_restart,
-    [test_all] monitoring::each_fault_fires_its_alert,
-    [test_all] faults::locks_go_on_without_the_operator,
-    [test_all] faults::a_leader_that_stood_still_writes_nothing,
-    [test_all] faults::the_api_server_is_gone_for_longer_than_a_lease,
-    [test_all] upgrade::the_chart_is_upgraded_under_load,
-    [test_all] documents::the_path_of_the_readme_keeps_the_money,
-    [test_all] documents::the_pages_install_upgrade_and_uninstall,
+    holders::a_holder_that_dies_or_hangs_is_followed_by_another,
+    holders::a_crashed_application_has_its_key_again_after_a_ttl,
+    holders::running_leases_keep_their_terms,
+    mesh::a_pod_of_a_mesh_locks_from_its_first_to_its_last_moment,
+    secrets::a_rotated_password_is_used_without_a_restart,
+    secrets::a_bad_certificate_is_refused_and_a_new_authority_trusted_without_a_restart,
+    monitoring::each_fault_fires_its_alert,
+    faults::locks_go_on_without_the_operator,
+    faults::a_leader_that_stood_still_writes_nothing,
+    faults::the_api_server_is_gone_for_longer_than_a_lease,
+    upgrade::the_chart_is_upgraded_under_load,
+    documents::the_path_of_the_readme_keeps_the_money,
+    documents::the_pages_install_upgrade_and_uninstall,
     install::uninstall_leaves_nothing,
-    [test_all] ipv6::a_cluster_of_ipv6_alone_locks,
+    ipv6::a_cluster_of_ipv6_alone_locks,
 ];
 
-/// The images of the tests that are not for `make test-all` alone.
+/// The images that the tests of `make test` need.
 const FEW: &[Image] = &[
     Image::Sidecar,
     Image::Operator,
@@ -95,6 +93,14 @@ const FEW: &[Image] = &[
     Image::Postgres,
     Image::Prometheus,
 ];
+
+/// Whether `make test` leaves this test to `make test-all`.
+fn is_slow(name: &str) -> bool {
+    include_str!("../../../scripts/slow-tests.txt")
+        .lines()
+        .filter(|line| !line.is_empty() && !line.starts_with('#'))
+        .any(|pattern| name.contains(pattern))
+}
 
 /// The tests that the arguments choose.
 fn chosen() -> Vec<&'static Test> {
@@ -131,9 +137,7 @@ fn main() -> ExitCode {
     let begun = clock.now();
     let mut failed = 0;
     {
-        let needs_all = chosen
-            .iter()
-            .any(|(name, _)| name.starts_with("test_all::"));
+        let needs_all = chosen.iter().any(|(name, _)| is_slow(name));
         let kube = Kube::start(if needs_all { &Image::ALL } else { FEW });
         // A test that is run alone needs the chart too.
         install::install(&kube);

@@ -1,13 +1,10 @@
 //! The conformance suite, see [`mod@pawl_e2e::conformance`], on each backend.
 
+mod bucket;
 mod etcd;
+mod kubernetes;
 mod memory;
 mod postgres;
 mod redis;
 mod redlock;
-
-mod test_all {
-    mod bucket;
-    mod kubernetes;
-    mod zookeeper;
-}
+mod zookeeper;

@@ -7,10 +7,12 @@
     reason = "a test program"
 )]
 
+mod backends;
 mod charts;
 mod conformance;
+mod dashboards;
 mod nemesis;
 mod operator;
 mod race;
+mod recipes;
 mod sidecar;
-mod test_all;

@@ -19,6 +19,8 @@ use pawl_e2e::{
 use pawl_kit::clock::Clock;
 use tokio::{runtime, task::JoinSet};
 
+mod clients;
+
 /// Seeds of rounds that have failed before: one line for each backend and seed.
 const KEPT: &str = include_str!("nemesis.seeds");
 
@@ -127,28 +129,22 @@ fn chosen_backends_keep_their_promises_under_faults() {
     );
 }
 
-mod test_all {
-    use super::*;
-
-    mod clients;
-
-    #[test]
-    fn other_backends_keep_their_promises_under_faults() {
-        keep_their_promises(
-            concat!(
-                module_path!(),
-                "::other_backends_keep_their_promises_under_faults"
-            ),
-            &[
-                Backend::Redlock,
-                Backend::Advisory,
-                Backend::Row,
-                Backend::Pooled,
-                Backend::Zookeeper,
-                Backend::Bucket,
-            ],
-        );
-    }
+#[test]
+fn other_backends_keep_their_promises_under_faults() {
+    keep_their_promises(
+        concat!(
+            module_path!(),
+            "::other_backends_keep_their_promises_under_faults"
+        ),
+        &[
+            Backend::Redlock,
+            Backend::Advisory,
+            Backend::Row,
+            Backend::Pooled,
+            Backend::Zookeeper,
+            Backend::Bucket,
+        ],
+    );
 }
 
 /// Without the comparison of tokens, late holders overwrite newer values, and the same check detects it.

@@ -9,9 +9,6 @@ mod leaders;
 mod moves;
 mod node;
 mod policies;
+mod scale;
 mod trouble;
 mod world;
-
-mod test_all {
-    mod scale;
-}

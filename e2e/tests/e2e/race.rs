@@ -180,7 +180,7 @@ fn memory() {
     passes("memory", "memory");
 }
 
-mod test_all {
+mod on_real_servers {
     use super::*;
 
     #[test]

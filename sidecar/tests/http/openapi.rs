@@ -103,72 +103,68 @@ fn every_operation_says_how_it_fails() {
     }
 }
 
-mod test_all {
-    use super::*;
+/// Sends generated requests, valid and invalid, and sequences of them. Every answer must match the specification.
+#[test]
+fn schemathesis_finds_nothing() {
+    let policy = "backend: {memory: {}}\nacquire: {maxWait: 50ms}\nlease: {ttl: 1s, maxTtl: 2s, maxHold: 2s}\n";
+    let sidecar = Sidecar::with(&[("p", policy)], |_| ());
+    let root = root();
+    let ran = Command::new(installed())
+        .arg("--config-file")
+        .arg(root.join("sidecar/tests/http/schemathesis.toml"))
+        .arg("run")
+        .arg(root.join("docs/openapi.yaml"))
+        .args(["--url", &format!("http://{}", sidecar.address)])
+        .args(["--seed", "1", "--max-examples", "15", "--max-time", BUDGET])
+        .args([
+            "--request-timeout",
+            "10",
+            "--no-color",
+            "--generation-database",
+            "none",
+        ])
+        .env("PYTHONPATH", root.join("sidecar/tests/http"))
+        .env("PYTHONDONTWRITEBYTECODE", "1")
+        .env("SCHEMATHESIS_HOOKS", "schemathesis_hooks")
+        .current_dir(sidecar.folder.path())
+        .output()
+        .unwrap();
+    let said = String::from_utf8_lossy(&ran.stdout);
+    assert!(
+        ran.status.success(),
+        "{said}\n{}",
+        String::from_utf8_lossy(&ran.stderr)
+    );
+    assert!(
+        said.contains("Tested: 10"),
+        "it tested every operation: {said}"
+    );
+    assert_eq!(
+        sidecar.call("GET", "/v1/locks/p", "").status,
+        200,
+        "and the server is still there"
+    );
+}
 
-    /// Sends generated requests, valid and invalid, and sequences of them. Every answer must match the specification.
-    #[test]
-    fn schemathesis_finds_nothing() {
-        let policy = "backend: {memory: {}}\nacquire: {maxWait: 50ms}\nlease: {ttl: 1s, maxTtl: 2s, maxHold: 2s}\n";
-        let sidecar = Sidecar::with(&[("p", policy)], |_| ());
-        let root = root();
-        let ran = Command::new(installed())
-            .arg("--config-file")
-            .arg(root.join("sidecar/tests/http/schemathesis.toml"))
-            .arg("run")
-            .arg(root.join("docs/openapi.yaml"))
-            .args(["--url", &format!("http://{}", sidecar.address)])
-            .args(["--seed", "1", "--max-examples", "15", "--max-time", BUDGET])
-            .args([
-                "--request-timeout",
-                "10",
-                "--no-color",
-                "--generation-database",
-                "none",
-            ])
-            .env("PYTHONPATH", root.join("sidecar/tests/http"))
-            .env("PYTHONDONTWRITEBYTECODE", "1")
-            .env("SCHEMATHESIS_HOOKS", "schemathesis_hooks")
-            .current_dir(sidecar.folder.path())
-            .output()
-            .unwrap();
-        let said = String::from_utf8_lossy(&ran.stdout);
-        assert!(
-            ran.status.success(),
-            "{said}\n{}",
-            String::from_utf8_lossy(&ran.stderr)
-        );
-        assert!(
-            said.contains("Tested: 10"),
-            "it tested every operation: {said}"
-        );
-        assert_eq!(
-            sidecar.call("GET", "/v1/locks/p", "").status,
-            200,
-            "and the server is still there"
-        );
+/// The program, in its own environment under `target/`.
+fn installed() -> PathBuf {
+    let folder = root()
+        .join("target")
+        .join(format!("schemathesis-{SCHEMATHESIS}"));
+    let program = folder.join("bin/st");
+    if !program.exists() {
+        run(Command::new("python3").args(["-m", "venv"]).arg(&folder));
+        let package = format!("schemathesis=={SCHEMATHESIS}");
+        run(Command::new(folder.join("bin/pip")).args(["install", "--quiet", &package]));
     }
+    program
+}
 
-    /// The program, in its own environment under `target/`.
-    fn installed() -> PathBuf {
-        let folder = root()
-            .join("target")
-            .join(format!("schemathesis-{SCHEMATHESIS}"));
-        let program = folder.join("bin/st");
-        if !program.exists() {
-            run(Command::new("python3").args(["-m", "venv"]).arg(&folder));
-            let package = format!("schemathesis=={SCHEMATHESIS}");
-            run(Command::new(folder.join("bin/pip")).args(["install", "--quiet", &package]));
-        }
-        program
-    }
-
-    fn run(command: &mut Command) {
-        let said = command.output();
-        let is_done = said.as_ref().is_ok_and(|said| said.status.success());
-        assert!(
-            is_done,
-            "{command:?}: {said:?}; this needs `apt-get install python3-venv` and access to PyPI"
-        );
-    }
+fn run(command: &mut Command) {
+    let said = command.output();
+    let is_done = said.as_ref().is_ok_and(|said| said.status.success());
+    assert!(
+        is_done,
+        "{command:?}: {said:?}; this needs `apt-get install python3-venv` and access to PyPI"
+    );
 }

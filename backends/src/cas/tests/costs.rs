@@ -66,7 +66,7 @@ async fn holds_of_all_ages_share_their_beats() {
     assert!((18..=61).contains(&writes), "{writes} writes in a minute");
 }
 
-mod test_all {
+mod at_scale {
     use super::*;
 
     #[tokio::test(start_paused = true)]

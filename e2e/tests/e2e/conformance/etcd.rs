@@ -105,14 +105,12 @@ fn start() -> Arc<dyn Server> {
 
 pawl_e2e::conformance!(start);
 
-mod test_all {
-    mod three_members {
-        use super::super::*;
+mod three_members {
+    use super::*;
 
-        fn start() -> Arc<dyn Server> {
-            Fixture::start(3)
-        }
-
-        pawl_e2e::conformance!(start);
+    fn start() -> Arc<dyn Server> {
+        Fixture::start(3)
     }
+
+    pawl_e2e::conformance!(start);
 }

@@ -119,32 +119,30 @@ mod advisory {
     pawl_e2e::conformance!(start);
 }
 
-mod test_all {
-    mod row {
-        use super::super::*;
+mod row {
+    use super::*;
 
-        fn start() -> Arc<dyn Server> {
-            PostgresFixture::start(PostgresMode::Row)
-        }
-
-        pawl_e2e::conformance!(start);
+    fn start() -> Arc<dyn Server> {
+        PostgresFixture::start(PostgresMode::Row)
     }
 
-    /// Through a pooler with fewer connections than sidecars.
-    mod row_behind_pgbouncer {
-        use super::super::*;
+    pawl_e2e::conformance!(start);
+}
 
-        fn start() -> Arc<dyn Server> {
-            PostgresFixture::pooled()
-        }
+/// Through a pooler with fewer connections than sidecars.
+mod row_behind_pgbouncer {
+    use super::*;
 
-        pawl_e2e::conformance!(start, except "it does not notify waiters": [
-            events::a_waiter_is_notified_of_its_turn,
-            events::shared_waiters_are_notified_together,
-            events::an_abandoned_place_passes_the_turn_on,
-            events::a_holder_is_notified_of_a_waiter,
-            hammer::waiters_under_fire_are_all_served,
-            faults::hints_come_again_after_a_cut,
-        ]);
+    fn start() -> Arc<dyn Server> {
+        PostgresFixture::pooled()
     }
+
+    pawl_e2e::conformance!(start, except "it does not notify waiters": [
+        events::a_waiter_is_notified_of_its_turn,
+        events::shared_waiters_are_notified_together,
+        events::an_abandoned_place_passes_the_turn_on,
+        events::a_holder_is_notified_of_a_waiter,
+        hammer::waiters_under_fire_are_all_served,
+        faults::hints_come_again_after_a_cut,
+    ]);
 }

@@ -73,27 +73,25 @@ impl Server for Fixture {
 
 pawl_e2e::conformance!(start);
 
-mod test_all {
-    mod appendonly {
-        use super::super::{Arc, Server, with};
+mod appendonly {
+    use super::{Arc, Server, with};
 
-        fn start() -> Arc<dyn Server> {
-            with(true)
-        }
-
-        pawl_e2e::conformance!(@own start;
-            faults::tokens_climb_across_a_restart,
-            faults::holds_and_a_restart,
-        );
+    fn start() -> Arc<dyn Server> {
+        with(true)
     }
 
-    /// A primary that Sentinels name.
-    mod behind_sentinels {
-        pawl_e2e::conformance!(super::super::topologies::behind_sentinels);
-    }
+    pawl_e2e::conformance!(@own start;
+        faults::tokens_climb_across_a_restart,
+        faults::holds_and_a_restart,
+    );
+}
 
-    /// The nodes of a Redis Cluster.
-    mod on_a_cluster {
-        pawl_e2e::conformance!(super::super::topologies::on_a_cluster);
-    }
+/// A primary that Sentinels name.
+mod behind_sentinels {
+    pawl_e2e::conformance!(super::topologies::behind_sentinels);
+}
+
+/// The nodes of a Redis Cluster.
+mod on_a_cluster {
+    pawl_e2e::conformance!(super::topologies::on_a_cluster);
 }

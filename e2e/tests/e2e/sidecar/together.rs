@@ -374,78 +374,73 @@ macro_rules! on {
 
 on!(redis redlock advisory etcd);
 
-mod test_all {
-    use super::*;
+on!(row zookeeper);
 
-    on!(row zookeeper);
+/// The sockets of a process: those that it listens on, and its connections.
+fn sockets(sidecar: &Sidecar) -> usize {
+    let files = std::fs::read_dir(format!("/proc/{}/fd", sidecar.id())).unwrap();
+    let targets = files.filter_map(|file| std::fs::read_link(file.ok()?.path()).ok());
+    targets
+        .filter(|target| target.to_string_lossy().starts_with("socket:"))
+        .count()
+}
 
-    /// The sockets of a process: those that it listens on, and its connections.
-    fn sockets(sidecar: &Sidecar) -> usize {
-        let files = std::fs::read_dir(format!("/proc/{}/fd", sidecar.id())).unwrap();
-        let targets = files.filter_map(|file| std::fs::read_link(file.ok()?.path()).ok());
-        targets
-            .filter(|target| target.to_string_lossy().starts_with("socket:"))
-            .count()
-    }
-
-    /// A sidecar closes its connections a minute after its last use, and one with a lease does not. The first try after the pause is
-    /// granted, and its sidecar receives notifications again.
-    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-    async fn idle_sidecars_disconnect() {
-        let local = Sidecar::start_as("local", &json!({"backend": {"memory": {}}})).await;
-        let idles =
-            ["redis", "redlock", "advisory", "row", "etcd", "zookeeper"].map(async |backend| {
-                let [idle, holder] = two(backend).await;
-                let (path, held) = (lock(backend, "idle"), lock(backend, "not-idle"));
-                let mut owner = holder.connect().await.unwrap();
-                let lease = owner.acquire(&held, "").await.unwrap();
-                let start = Instant::now();
-                let before = idle
-                    .connect()
-                    .await
-                    .unwrap()
-                    .acquire(&path, "")
-                    .await
-                    .unwrap();
-                idle.connect()
-                    .await
-                    .unwrap()
-                    .release(&before.id)
-                    .await
-                    .unwrap();
-                while sockets(&idle) > sockets(&local) {
-                    assert!(
-                        start.elapsed() < Duration::from_secs(100),
-                        "{backend}: it stays connected"
-                    );
-                    sleep(Duration::from_millis(200)).await;
-                }
-                assert!(
-                    start.elapsed() > Duration::from_mins(1),
-                    "{backend}: {:?}",
-                    start.elapsed()
-                );
-                let after = idle
-                    .connect()
-                    .await
-                    .unwrap()
-                    .acquire(&path, "")
-                    .await
-                    .unwrap();
-                assert!(after.token > before.token, "{backend}");
-                let released = async {
-                    sleep(Duration::from_millis(200)).await;
-                    // It fails if the lease was lost.
-                    holder
-                        .connect()
-                        .await
-                        .unwrap()
-                        .release(&lease.id)
-                        .await
-                        .unwrap();
-                };
-                tokio::join!(wait_for(&idle, &held), released);
-            });
-        futures::future::join_all(idles).await;
-    }
+/// A sidecar closes its connections a minute after its last use, and one with a lease does not. The first try after the pause is
+/// granted, and its sidecar receives notifications again.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn idle_sidecars_disconnect() {
+    let local = Sidecar::start_as("local", &json!({"backend": {"memory": {}}})).await;
+    let idles = ["redis", "redlock", "advisory", "row", "etcd", "zookeeper"].map(async |backend| {
+        let [idle, holder] = two(backend).await;
+        let (path, held) = (lock(backend, "idle"), lock(backend, "not-idle"));
+        let mut owner = holder.connect().await.unwrap();
+        let lease = owner.acquire(&held, "").await.unwrap();
+        let start = Instant::now();
+        let before = idle
+            .connect()
+            .await
+            .unwrap()
+            .acquire(&path, "")
+            .await
+            .unwrap();
+        idle.connect()
+            .await
+            .unwrap()
+            .release(&before.id)
+            .await
+            .unwrap();
+        while sockets(&idle) > sockets(&local) {
+            assert!(
+                start.elapsed() < Duration::from_secs(100),
+                "{backend}: it stays connected"
+            );
+            sleep(Duration::from_millis(200)).await;
+        }
+        assert!(
+            start.elapsed() > Duration::from_mins(1),
+            "{backend}: {:?}",
+            start.elapsed()
+        );
+        let after = idle
+            .connect()
+            .await
+            .unwrap()
+            .acquire(&path, "")
+            .await
+            .unwrap();
+        assert!(after.token > before.token, "{backend}");
+        let released = async {
+            sleep(Duration::from_millis(200)).await;
+            // It fails if the lease was lost.
+            holder
+                .connect()
+                .await
+                .unwrap()
+                .release(&lease.id)
+                .await
+                .unwrap();
+        };
+        tokio::join!(wait_for(&idle, &held), released);
+    });
+    futures::future::join_all(idles).await;
 }
