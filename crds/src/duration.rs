@@ -5,6 +5,7 @@ use std::fmt;
 use std::str::FromStr;
 use std::time::Duration;
 
+use pawl_lock::duration::{self, DurationSyntax, InvalidDuration};
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
@@ -12,10 +13,6 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 pub(crate) const SECOND: u64 = 1_000;
 pub(crate) const MINUTE: u64 = 60 * SECOND;
 pub(crate) const HOUR: u64 = 60 * MINUTE;
-
-const UNITS: [(&str, u64); 4] = [("h", HOUR), ("m", MINUTE), ("s", SECOND), ("ms", 1)];
-const MAX_COMPONENTS: usize = 4;
-const MAX_DIGITS: usize = 5;
 
 /// A length of time, in whole milliseconds, written as a Gateway-API duration string.
 ///
@@ -27,34 +24,6 @@ const MAX_DIGITS: usize = 5;
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct ApiDuration {
     millis: u64,
-}
-
-/// The reason why a text is not a duration. The texts never repeat the input.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
-pub enum InvalidDuration {
-    /// The text is empty.
-    #[error("a duration is empty; write for example 250ms, 10s or 1h30m")]
-    Empty,
-    /// A component does not start with a digit.
-    #[error(
-        "a duration has digits before each unit, without sign, point or space, for example 1h30m"
-    )]
-    NoDigits,
-    /// A component has six digits or more.
-    #[error("a duration has at most 5 digits before each unit")]
-    TooManyDigits,
-    /// A number has no unit.
-    #[error("a duration needs a unit after each number: h, m, s or ms")]
-    NoUnit,
-    /// The unit is not one of the four.
-    #[error("a duration has only the units h, m, s and ms")]
-    UnknownUnit,
-    /// The text has five components or more.
-    #[error("a duration has at most 4 components")]
-    TooManyComponents,
-    /// The sum is larger than [`ApiDuration::MAX`].
-    #[error("a duration is at most 99999h59m59s999ms")]
-    TooLong,
 }
 
 impl ApiDuration {
@@ -111,65 +80,15 @@ impl FromStr for ApiDuration {
     type Err = InvalidDuration;
 
     fn from_str(text: &str) -> Result<Self, InvalidDuration> {
-        if text.is_empty() {
-            return Err(InvalidDuration::Empty);
-        }
-        let mut rest = text;
-        let mut millis = 0;
-        for _ in 0..MAX_COMPONENTS {
-            let (component, after) = component(rest)?;
-            millis += component;
-            rest = after;
-            if rest.is_empty() {
-                return if millis > Self::MAX.millis {
-                    Err(InvalidDuration::TooLong)
-                } else {
-                    Ok(Self { millis })
-                };
-            }
-        }
-        Err(InvalidDuration::TooManyComponents)
+        let parsed = duration::parse(text, DurationSyntax::GatewayApi)?;
+        let millis = u64::try_from(parsed.as_millis()).map_err(|_| InvalidDuration::TooLong)?;
+        Ok(Self { millis })
     }
-}
-
-/// The milliseconds of the first component, and the rest of the text.
-fn component(text: &str) -> Result<(u64, &str), InvalidDuration> {
-    let digits = text.bytes().take_while(u8::is_ascii_digit).count();
-    if digits == 0 {
-        return Err(InvalidDuration::NoDigits);
-    }
-    if digits > MAX_DIGITS {
-        return Err(InvalidDuration::TooManyDigits);
-    }
-    let (number, rest) = text.split_at(digits);
-    let letters = rest.bytes().take_while(u8::is_ascii_alphabetic).count();
-    let (unit, rest) = rest.split_at(letters);
-    if unit.is_empty() {
-        return Err(InvalidDuration::NoUnit);
-    }
-    let scale = UNITS
-        .iter()
-        .find(|(name, _)| *name == unit)
-        .map(|(_, scale)| scale);
-    let scale = scale.ok_or(InvalidDuration::UnknownUnit)?;
-    let number: u64 = number.parse().map_err(|_| InvalidDuration::NoDigits)?;
-    Ok((number * scale, rest))
 }
 
 impl fmt::Display for ApiDuration {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        if self.is_zero() {
-            return f.write_str("0s");
-        }
-        let mut left = self.millis;
-        for (unit, scale) in UNITS {
-            let count = left / scale;
-            left %= scale;
-            if count > 0 {
-                write!(f, "{count}{unit}")?;
-            }
-        }
-        Ok(())
+        fmt::Display::fmt(&duration::display(self.as_std()), f)
     }
 }
 

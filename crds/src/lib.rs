@@ -3,7 +3,7 @@
 //! Four things are derived from the types in this crate, so that they cannot diverge: the custom resource definition
 //! (`crds/lockpolicies.pawl.dev.yaml`), its reference (`docs/policy.md`), the parser for the sidecar's directory of
 //! policies, and the operator's view of the API server. The two files are golden: a test fails when they differ from
-//! the types, and `PAWL_BLESS=1` renews them.
+//! the types, and `make bless` regenerates them.
 //!
 //! # Invariants
 //! - A document means the same wherever it is read. Defaults come from the `Default` impls, which also provide the
@@ -54,7 +54,7 @@ pub use backend::{
     zookeeper::Zookeeper,
 };
 pub use document::{MAX_DOCUMENT_BYTES, ParseError, name_of, parse};
-pub use duration::{ApiDuration, InvalidDuration};
+pub use duration::ApiDuration;
 pub use key_pattern::{InvalidKeyPattern, KeyPattern};
 pub use keys::Keys;
 pub use lease::{Lease, Renew};

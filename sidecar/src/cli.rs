@@ -376,7 +376,7 @@ fn drain(text: &str) -> Result<Duration, ConfigError> {
     };
     let timeout: ApiDuration = text
         .parse()
-        .map_err(|error: pawl_crds::InvalidDuration| wrong(error.to_string()))?;
+        .map_err(|error: pawl_lock::duration::InvalidDuration| wrong(error.to_string()))?;
     if timeout.as_std() > MAX_DRAIN {
         return Err(wrong(format!("{timeout} is too long")));
     }

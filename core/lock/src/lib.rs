@@ -17,6 +17,7 @@
 //! Kubernetes types, HTTP, any backend's driver, an async runtime, a clock.
 
 pub mod backend;
+pub mod duration;
 pub mod lease;
 pub mod name;
 pub mod observation;
