@@ -1,4 +1,4 @@
-# Made from the types in crds/src; the test `definition` renews it with PAWL_BLESS=1.
+# Generated from the types in crds/src; the test `definition` checks it, and `make bless` regenerates it.
 apiVersion: apiextensions.k8s.io/v1
 kind: CustomResourceDefinition
 metadata:

@@ -112,11 +112,7 @@ mod tests {
         for (name, table) in PAGES {
             let page = fs::read_to_string(docs.join(name)).unwrap();
             let made = render(&page, &table(&results)).unwrap();
-            if std::env::var_os("PAWL_BLESS").is_some() {
-                fs::write(docs.join(name), made).unwrap();
-            } else {
-                assert!(made == page, "renew docs/{name} with PAWL_BLESS=1");
-            }
+            expect_test::expect_file![docs.join(name)].assert_eq(&made);
         }
     }
 

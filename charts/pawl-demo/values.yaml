@@ -1,5 +1,5 @@
 # Every value is described here. README.md and values.schema.json are made from this file by the test `charts`
-# (PAWL_BLESS=1 renews them). A line `@schema {…}` adds to the JSON schema that is inferred from the default.
+# (`make bless` regenerates them). A line `@schema {…}` adds to the JSON schema that is inferred from the default.
 
 # Values that a parent chart shares with all of its charts. Other keys are ignored.
 # @schema {"additionalProperties":true}

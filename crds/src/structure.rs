@@ -11,7 +11,7 @@ use crate::{ApiDuration, Violation, pattern::is_match};
 
 /// The generated schema without descriptions, defaults and rules: the part that defines a document's structure. It is
 /// stored in a file, because generating it takes ten milliseconds, a fifth of the time in which the sidecar has to be
-/// ready. A test compares the file with the types, and `PAWL_BLESS=1` renews it.
+/// ready. A test compares the file with the types, and `make bless` regenerates it.
 static SCHEMA: LazyLock<Value> = LazyLock::new(|| {
     serde_json::from_str(include_str!("structure/schema.json")).expect("the file is generated")
 });

@@ -1,4 +1,4 @@
-# Made from crds/lockpolicies.pawl.dev.yaml by the test `charts`; PAWL_BLESS=1 renews it.
+# Generated from crds/lockpolicies.pawl.dev.yaml by the test `charts`; `make bless` regenerates it.
 {{- if .Values.crds.enabled }}
 apiVersion: apiextensions.k8s.io/v1
 kind: CustomResourceDefinition

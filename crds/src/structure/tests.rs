@@ -37,15 +37,7 @@ fn strip(schema: &mut Value) {
 #[test]
 fn golden_the_schema_file_matches_the_types() {
     let made = format!("{}\n", serde_json::to_string_pretty(&made()).unwrap());
-    if std::env::var_os("PAWL_BLESS").is_some_and(|value| value == "1") {
-        let path = concat!(env!("CARGO_MANIFEST_DIR"), "/src/structure/schema.json");
-        std::fs::write(path, &made).unwrap();
-    } else {
-        assert!(
-            include_str!("schema.json") == made,
-            "run this test with PAWL_BLESS=1, then all tests again"
-        );
-    }
+    expect_test::expect_file!["schema.json"].assert_eq(&made);
 }
 
 /// A keyword that the check does not know would be skipped.

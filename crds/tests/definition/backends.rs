@@ -19,7 +19,7 @@ const SERVERS: [(&str, &str, Profile); 10] = [
     ("redlock", "", Profile::REDLOCK),
     ("memory", "", Profile::MEMORY),
 ];
-const START: &str = "<!-- Made from the profiles of the backends by the test `definition`; PAWL_BLESS=1 renews it. -->\n\n";
+const START: &str = "<!-- Generated from the profiles of the backends by the test `definition`; `make bless` regenerates it. -->\n\n";
 const END: &str = "\n<!-- The end of what is made. -->\n";
 
 /// A file of the repository.

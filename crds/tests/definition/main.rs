@@ -11,18 +11,10 @@ use kube::CustomResourceExt;
 use pawl_crds::LockPolicy;
 use serde_json::Value;
 
-/// Compares a file of the repository with the generated text; `PAWL_BLESS=1` writes it instead.
-fn golden(path: &str, made: &str) {
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join(path);
-    if std::env::var_os("PAWL_BLESS").is_some_and(|value| value == "1") {
-        std::fs::write(&path, made).unwrap();
-    }
-    let there = std::fs::read_to_string(&path).unwrap_or_default();
-    assert!(
-        there == made,
-        "{} differs from the types; review the change, then run the test again with PAWL_BLESS=1",
-        path.display()
-    );
+/// Compares a file, relative to this crate, with the generated text.
+fn golden(path: &str, generated: &str) {
+    expect_test::expect_file![Path::new(env!("CARGO_MANIFEST_DIR")).join(path)]
+        .assert_eq(generated);
 }
 
 fn definition() -> Value {
@@ -55,7 +47,7 @@ fn golden_the_definition_matches_the_types() {
     golden(
         "lockpolicies.pawl.dev.yaml",
         &format!(
-            "# Made from the types in crds/src; the test `definition` renews it with PAWL_BLESS=1.\n{yaml}"
+            "# Generated from the types in crds/src; the test `definition` checks it, and `make bless` regenerates it.\n{yaml}"
         ),
     );
 }

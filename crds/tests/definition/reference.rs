@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, fmt::Write};
 use serde_json::Value;
 
 const OPENING: &str = "\
-<!-- Made from the types in crds/src; the test `definition` of pawl-crds renews it with PAWL_BLESS=1. -->
+<!-- Generated from the types in crds/src; the test `definition` of pawl-crds checks it, and `make bless` regenerates it. -->
 # LockPolicy
 
 A policy says where locks are stored, how long they last and which keys are allowed. `kubectl explain lockpolicy.spec` shows the same

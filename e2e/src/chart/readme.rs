@@ -8,7 +8,7 @@ use super::values::Field;
 
 /// The marker before the list.
 pub const BEGIN: &str =
-    "<!-- Made from values.yaml by the test `charts`; PAWL_BLESS=1 renews it. -->";
+    "<!-- Generated from values.yaml by the test `charts`; `make bless` regenerates it. -->";
 /// The marker after the list.
 pub const END: &str = "<!-- End of what is made. -->";
 

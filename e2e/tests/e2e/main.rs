@@ -11,6 +11,7 @@ mod backends;
 mod charts;
 mod conformance;
 mod dashboards;
+mod flags;
 mod nemesis;
 mod operator;
 mod race;

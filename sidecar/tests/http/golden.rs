@@ -197,23 +197,5 @@ fn answers_match_the_golden_file() {
 /// Compares a text with the file of this name in `tests/golden`.
 pub(crate) fn compare(name: &str, text: &str) {
     let folder = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("tests/golden");
-    let path = folder.join(name);
-    if std::env::var_os("PAWL_BLESS").is_some_and(|value| value == "1") {
-        std::fs::write(&path, text).unwrap();
-    }
-    let golden = std::fs::read_to_string(&path).unwrap_or_default();
-    for (line, (now, before)) in text.lines().zip(golden.lines()).enumerate() {
-        assert_eq!(
-            now,
-            before,
-            "line {} of {}; PAWL_BLESS=1 writes it anew",
-            line + 1,
-            path.display()
-        );
-    }
-    assert_eq!(
-        text.lines().count(),
-        golden.lines().count(),
-        "PAWL_BLESS=1 writes it anew"
-    );
+    expect_test::expect_file![folder.join(name)].assert_eq(text);
 }

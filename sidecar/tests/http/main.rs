@@ -1,6 +1,6 @@
 //! The lock API over real sockets, byte by byte, against the program itself.
 //!
-//! Golden bodies are in `tests/golden`; `PAWL_BLESS=1` renews them.
+//! Golden bodies are in `tests/golden`; `make bless` regenerates them.
 
 #![allow(clippy::unwrap_used, clippy::panic, reason = "all of it is test")]
 

@@ -1,10 +1,11 @@
 //! Tests that the chart contains the generated custom resource definition.
 
-use pawl_e2e::chart::{folder, golden, helm::Helm, read, root};
+use expect_test::expect_file;
+use pawl_e2e::chart::{folder, helm::Helm, read, root};
 use serde_json::{Value, json};
 
 const GUARD: &str = "\
-# Made from crds/lockpolicies.pawl.dev.yaml by the test `charts`; PAWL_BLESS=1 renews it.
+# Generated from crds/lockpolicies.pawl.dev.yaml by the test `charts`; `make bless` regenerates it.
 {{- if .Values.crds.enabled }}
 ";
 const METADATA: &str = "  name: lockpolicies.pawl.dev\n";
@@ -30,10 +31,7 @@ fn made() -> String {
 
 #[test]
 fn golden_the_chart_contains_the_generated_definition() {
-    golden(
-        &folder("pawl").join("templates/crd-lockpolicies.yaml"),
-        &made(),
-    );
+    expect_file![folder("pawl").join("templates/crd-lockpolicies.yaml")].assert_eq(&made());
 }
 
 /// The rendered definition is identical to the tested one, and the values control whether it is rendered and kept.

@@ -3,8 +3,9 @@
 
 use std::process::Command;
 
+use expect_test::expect_file;
 use pawl_e2e::chart::{
-    ALL, folder, golden,
+    ALL, folder,
     helm::{Helm, documents},
     read, root,
 };
@@ -104,7 +105,7 @@ fn golden_plain_manifests() {
         String::from_utf8_lossy(&output.stderr)
     );
     let made = String::from_utf8(output.stdout).expect("YAML is UTF-8");
-    golden(&root().join("manifests/pawl.yaml"), &made);
+    expect_file![root().join("manifests/pawl.yaml")].assert_eq(&made);
     // They are the objects of the chart and its namespace, without the hooks, which need Helm.
     let objects = documents(&made);
     assert_eq!(objects[0]["kind"], "Namespace");

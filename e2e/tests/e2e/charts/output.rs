@@ -5,7 +5,8 @@
 
 use std::path::PathBuf;
 
-use pawl_e2e::chart::{ALL, folder, golden, helm::Helm, read};
+use expect_test::expect_file;
+use pawl_e2e::chart::{ALL, folder, helm::Helm, read};
 use serde_json::Value;
 
 /// The sets of values of a chart: the file and the arguments for helm.
@@ -45,7 +46,7 @@ fn golden_what_helm_renders() {
             let name = path
                 .to_string_lossy()
                 .replace(".values.yaml", ".golden.yaml");
-            golden(&PathBuf::from(name), &made);
+            expect_file![PathBuf::from(name)].assert_eq(&made);
         }
     }
 }

@@ -1,13 +1,14 @@
 //! Tests that the documentation of the values is generated from `values.yaml`.
 
-use pawl_e2e::chart::{ALL, folder, golden, read, readme, schema, values};
+use expect_test::expect_file;
+use pawl_e2e::chart::{ALL, folder, read, readme, schema, values};
 
 #[test]
 fn golden_every_value_is_in_the_readme() {
     for chart in ALL {
         let fields = values::read(&read(&folder(chart).join("values.yaml")));
         let page = folder(chart).join("README.md");
-        golden(&page, &readme::with_values(&read(&page), &fields));
+        expect_file![&page].assert_eq(&readme::with_values(&read(&page), &fields));
     }
 }
 
@@ -16,10 +17,8 @@ fn golden_the_schema_is_closed_over_every_value() {
     for chart in ALL {
         let fields = values::read(&read(&folder(chart).join("values.yaml")));
         assert!(fields.len() > 20, "{chart}: only {} fields", fields.len());
-        golden(
-            &folder(chart).join("values.schema.json"),
-            &schema::of(chart, &fields),
-        );
+        expect_file![folder(chart).join("values.schema.json")]
+            .assert_eq(&schema::of(chart, &fields));
     }
 }
 

@@ -1,4 +1,4 @@
-//! Golden files of every problem that a backend causes. `PAWL_BLESS=1` renews them.
+//! Golden files of every problem that a backend causes. `make bless` regenerates them.
 
 use std::{fmt::Write as _, path::Path, process::Command, time::Duration};
 
@@ -175,11 +175,7 @@ async fn golden_bodies_of_each_503() {
         + &set_up_wrongly().await
         + &lost_on_the_way().await;
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden/refusals.md");
-    if std::env::var_os("PAWL_BLESS").is_some_and(|value| value == "1") {
-        std::fs::write(&path, &text).unwrap();
-    }
-    let golden = std::fs::read_to_string(&path).unwrap_or_default();
-    assert_eq!(text, golden, "PAWL_BLESS=1 writes {} anew", path.display());
+    expect_test::expect_file![path].assert_eq(&text);
 }
 
 /// Servers that have just started do not count for minutes, so callers hear that, and not to come back every two seconds.

@@ -1,4 +1,4 @@
-//! Golden files of pods after the review. `PAWL_BLESS=1` renews them.
+//! Golden files of pods after the review. `make bless` regenerates them.
 
 use std::path::PathBuf;
 
@@ -16,15 +16,7 @@ fn check(name: &str, pod: &Value) {
     let path = PathBuf::from(env!("CARGO_MANIFEST_DIR"))
         .join("src/inject/golden")
         .join(name);
-    if std::env::var_os("PAWL_BLESS").is_some_and(|value| value == "1") {
-        std::fs::write(&path, &made).unwrap();
-    }
-    let there = std::fs::read_to_string(&path).unwrap_or_default();
-    assert!(
-        there == made,
-        "{}: review the change, then run the test again with PAWL_BLESS=1; the new content is:\n{made}",
-        path.display()
-    );
+    expect_test::expect_file![path].assert_eq(&made);
 }
 
 #[test]

@@ -1,0 +1,74 @@
+//! Generates the pages of flags from the help that clap prints for each program.
+
+use std::{fmt::Write as _, process::Command};
+
+use expect_test::expect_file;
+use pawl_e2e::{chart::root, programs};
+
+/// Returns the output of `--help` for a command such as `pawl run`.
+fn help(command: &str) -> String {
+    let mut words = command.split(' ');
+    let program = programs::find(words.next().unwrap()).expect("build the workspace's programs");
+
+    // The help shows the values of variables that are set.
+    let output = Command::new(program)
+        .env_clear()
+        .args(words)
+        .arg("--help")
+        .output()
+        .unwrap();
+    assert!(output.status.success(), "{command}: {output:?}");
+
+    String::from_utf8(output.stdout).unwrap()
+}
+
+/// Returns the names in the `Commands:` section of a help text.
+fn subcommands(help: &str) -> impl Iterator<Item = &str> {
+    help.lines()
+        .skip_while(|line| *line != "Commands:")
+        .take_while(|line| !line.is_empty())
+        .filter_map(|line| line.strip_prefix("  ")?.split(' ').next())
+        .filter(|name| !name.is_empty() && *name != "help")
+}
+
+/// Appends one section for a command, and one for each of its subcommands.
+fn write_sections(page: &mut String, command: &str) {
+    let help = help(command);
+    let lines: Vec<_> = help.lines().map(str::trim_end).collect();
+    write!(
+        page,
+        "\n## {command}\n\n```text\n{}\n```\n",
+        lines.join("\n")
+    )
+    .unwrap();
+
+    for subcommand in subcommands(&help) {
+        write_sections(page, &format!("{command} {subcommand}"));
+    }
+}
+
+fn page(title: &str, commands: &[&str]) -> String {
+    let mut page = format!(
+        "<!-- Generated from the output of --help; `make bless` regenerates it. -->\n\
+         # {title}\n\n\
+         A flag takes precedence over its environment variable.\n"
+    );
+    for command in commands {
+        write_sections(&mut page, command);
+    }
+    page
+}
+
+#[test]
+fn golden_flags_for_users() {
+    let page = page("Flags", &["pawl-sidecar", "pawl"]);
+    expect_file![root().join("docs/flags.md")].assert_eq(&page);
+}
+
+/// Users set the operator's flags through the chart.
+#[test]
+fn golden_flags_for_developers() {
+    let commands = ["pawl-operator", "pawl-operator check-webhook", "pawl-demo"];
+    let page = page("Flags of the operator and the demo", &commands);
+    expect_file![root().join("docs/development/flags.md")].assert_eq(&page);
+}
