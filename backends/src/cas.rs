@@ -8,8 +8,8 @@
 //! * A write may be decided on a record of any age, because it compares the version. An answer without a write is given only on a
 //!   record that was read in this call. Otherwise a free key would be refused.
 //! * The time of a call counts from before it was sent: the owner from then, others from when they see the record.
-//! * A hold is renewed by the [pulse](pawl_lock::record::pulse) of this process from its second third on. One that nobody renews any
-//!   more is released here, because the pulse would extend it for as long as the process lives.
+//! * A hold is renewed by the [heartbeat](pawl_lock::record::heartbeat) of this process from its second third on. One that nobody renews any
+//!   more is released here, because the heartbeat would extend it for as long as the process lives.
 
 use std::{
     collections::HashMap,
@@ -32,7 +32,7 @@ use pawl_lock::{
     },
     record::{
         Draft, Fence, Form as _, Need, NoRoom, Unreadable, Version,
-        pulse::{self, Pulses},
+        heartbeat::{self, Heartbeats},
     },
 };
 use tokio::{
@@ -56,7 +56,7 @@ pub(super) mod watches;
 pub const RECORD_FULL: &str = "record_full";
 /// How often one call is decided anew while others write the same record.
 const MAX_TRIES: u32 = 40;
-/// How often one call asks for pulses. Each round answers all questions of a decision.
+/// How often one call asks for heartbeats. Each round answers all questions of a decision.
 const MAX_LOOKS: u32 = 20;
 /// The bounds of the pause before the next try.
 const PAUSE: (Duration, Duration) = (Duration::from_millis(1), Duration::from_millis(50));
@@ -225,18 +225,20 @@ impl<S: Store> Recorded<S> {
     /// Reads or stops the heartbeat of another process, and replaces it if it is missing.
     async fn find_out(&self, need: Need) -> Result<(), BackendError> {
         let Need { id, ttl, must_stop } = need;
-        let name = Name::Pulse(id);
-        self.cache.watch_pulse(id);
+        let name = Name::Heartbeat(id);
+        self.cache.watch_heartbeat(id);
 
         let wall = self.store.wall();
         let random = (self.cache.random)();
-        let stop = self.cache.pulses(|pulses| pulses.stop(id, wall, random));
+        let stop = self
+            .cache
+            .heartbeats(|heartbeats| heartbeats.stop(id, wall, random));
         let mut current = match stop.filter(|_| must_stop) {
             Some(stop) => self.overwrite_heartbeat(stop).await?,
             None => self.store.read(&name).await?,
         };
         if current.is_none() {
-            let placeholder = Pulses::placeholder(id, ttl, wall, random);
+            let placeholder = Heartbeats::placeholder(id, ttl, wall, random);
             current = self.overwrite_heartbeat(placeholder).await?;
         }
 
@@ -245,16 +247,16 @@ impl<S: Store> Recorded<S> {
             return Ok(());
         };
         self.cache
-            .saw_pulse(id, &current)
+            .saw_heartbeat(id, &current)
             .map_err(|why| unreadable(&self.store, &name, &why))
     }
 
     /// Tries to write the heartbeat of another process. Returns what the server has afterwards.
     async fn overwrite_heartbeat(
         &self,
-        write: pulse::Write,
+        write: heartbeat::Write,
     ) -> Result<Option<Stored>, BackendError> {
-        let name = Name::Pulse(write.id);
+        let name = Name::Heartbeat(write.id);
         let floor = self.store.floor().await?;
         let put = Put::of(&name, write.beat.value(), write.version.as_ref(), floor);
 
@@ -288,15 +290,15 @@ impl<S: Store> Recorded<S> {
         Ok(())
     }
 
-    /// Forgets the claims that get no calls any more, and releases those that a pulse may extend.
+    /// Forgets the claims that get no calls any more, and releases those that a heartbeat may extend.
     async fn keep_tidy(&self) {
         loop {
             sleep(TIDY).await;
             self.beating
                 .lock()
                 .retain(|_, gate| Arc::strong_count(gate) > 1);
-            for (key, hold, may_have_pulse) in self.cache.overdue() {
-                if !may_have_pulse {
+            for (key, hold, may_have_heartbeat) in self.cache.overdue() {
+                if !may_have_heartbeat {
                     self.cache.leaves(&key, hold);
                     continue;
                 }
@@ -470,7 +472,7 @@ pub(super) fn unreadable(store: &impl Store, name: &Name, why: &Unreadable) -> B
     let what = match name {
         Name::Lock(key) => format!("the record of {key}"),
         Name::Fence(key) => format!("the fence of {key}"),
-        Name::Pulse(_) => "the pulse of a holder".to_owned(),
+        Name::Heartbeat(_) => "the heartbeat of a holder".to_owned(),
         Name::Sweep | Name::Floor => "the record of the policy".to_owned(),
     };
     let remedy = match why {

@@ -14,7 +14,7 @@ use pawl_lock::{
     observation::Observations,
     record::{
         Claim, Draft, Form as _, MAX_CLAIMS, Need, NoRoom, Record, Unreadable, Version, View,
-        pulse::{Beat, PulseId, Pulses, Sighting as Pulse},
+        heartbeat::{Beat, HeartbeatId, Heartbeats, Sighting as Heartbeat},
     },
 };
 use tokio::sync::Notify;
@@ -48,7 +48,7 @@ pub(super) struct Cache {
 #[derive(Default)]
 struct Cached {
     locks: HashMap<Key, Lock>,
-    pulses: Pulses,
+    heartbeats: Heartbeats,
     watches: Watches,
     /// How many records were in use when room was last made.
     in_use: usize,
@@ -88,7 +88,7 @@ struct OwnClaim {
     ttl: Duration,
     lock_delay: Duration,
     /// Whether it must be removed from the record, because it may not expire by itself.
-    may_have_pulse: bool,
+    may_have_heartbeat: bool,
 }
 
 enum Role {
@@ -147,10 +147,12 @@ impl Cache {
     ) -> Result<Decided<T>, NoRoom> {
         let mut state = self.state();
         state.make_room(key);
-        let Cached { locks, pulses, .. } = &mut *state;
+        let Cached {
+            locks, heartbeats, ..
+        } = &mut *state;
         let lock = locks.entry(key.clone()).or_default();
         let record = known.map(|known| known.record.clone());
-        let view = moment.view(&lock.seen, pulses);
+        let view = moment.view(&lock.seen, heartbeats);
         let mut draft = Draft::new(record.unwrap_or_default(), view, (self.random)());
         let answer = act(&mut draft)?;
         let needs = draft.take_needs();
@@ -235,7 +237,7 @@ impl Cache {
             part: Role::Hold { mode, session },
             revision,
             until: self.clock.now().saturating_add(request.ttl.as_duration()),
-            may_have_pulse: false,
+            may_have_heartbeat: false,
             lock_delay: request.lock_delay,
             ttl: request.ttl.as_duration(),
         });
@@ -266,18 +268,18 @@ impl Cache {
         self.plan(&mut state, key);
     }
 
-    /// Notes that a hold is lost or about to be released. It stays known until its claim is removed, because a pulse may extend it.
+    /// Notes that a hold is lost or about to be released. It stays known until its claim is removed, because a heartbeat may extend it.
     pub(super) fn releases(&self, key: &Key, hold: HoldId) {
         self.change_own(key, hold, |own| own.part = Role::Released);
     }
 
-    /// Notes that a pulse may extend a hold from now on. The hold is released when it was not renewed for its ttl and its lock delay.
+    /// Notes that a heartbeat may extend a hold from now on. The hold is released when it was not renewed for its ttl and its lock delay.
     pub(super) fn renews(&self, key: &Key, hold: HoldId, ttl: Duration) {
         let now = self.clock.now();
         self.change_own(key, hold, |own| {
             own.ttl = own.ttl.max(ttl);
             own.until = now.saturating_add(own.ttl + own.lock_delay);
-            own.may_have_pulse = true;
+            own.may_have_heartbeat = true;
         });
     }
 
@@ -293,13 +295,13 @@ impl Cache {
         }
     }
 
-    /// The claims that get no calls any more, and whether a pulse may extend each.
+    /// The claims that get no calls any more, and whether a heartbeat may extend each.
     pub(super) fn overdue(&self) -> Vec<(Key, HoldId, bool)> {
         let now = self.clock.now();
         let state = self.state();
         let all = state.locks.iter().flat_map(|(key, lock)| {
             let overdue = lock.own.iter().filter(|own| own.until <= now);
-            overdue.map(|own| (key.clone(), own.id, own.may_have_pulse))
+            overdue.map(|own| (key.clone(), own.id, own.may_have_heartbeat))
         });
         let mut all: Vec<_> = all.collect();
         all.sort_unstable();
@@ -312,8 +314,8 @@ impl Cache {
         state.watches.next().is_some() || state.locks.values().any(|lock| !lock.own.is_empty())
     }
 
-    /// The ttl of the pulse that extends a hold, if its renewal changes nothing else.
-    pub(super) fn pulse_of(&self, request: &RenewRequest) -> Option<Duration> {
+    /// The ttl of the heartbeat that extends a hold, if its renewal changes nothing else.
+    pub(super) fn heartbeat_of(&self, request: &RenewRequest) -> Option<Duration> {
         let state = self.state();
         let lock = state.locks.get(&request.key)?;
         let claim = lock.latest.as_ref()?.record.claim(request.hold)?;
@@ -321,7 +323,10 @@ impl Cache {
             && !request.is_confirming
             && claim.ttl >= request.ttl.as_duration()
             && claim.owner == request.owner;
-        let is_attached = state.pulses.again(claim.pulse?, claim.ttl).is_some();
+        let is_attached = state
+            .heartbeats
+            .again(claim.heartbeat?, claim.ttl)
+            .is_some();
         (claim.is_held() && is_same && is_attached).then_some(claim.ttl)
     }
 
@@ -342,30 +347,32 @@ impl Cache {
         if record.claims.iter().all(Claim::is_held) {
             return None;
         }
-        let view = moment.view(&lock.seen, &state.pulses);
+        let view = moment.view(&lock.seen, &state.heartbeats);
         let draft = Draft::new(record.clone(), view, 0);
         draft.wanted(mode).map(|(_, wanted)| wanted)
     }
 
-    /// Changes the pulses.
-    pub(super) fn pulses<T>(&self, act: impl FnOnce(&mut Pulses) -> T) -> T {
-        act(&mut self.state().pulses)
+    /// Changes the heartbeats.
+    pub(super) fn heartbeats<T>(&self, act: impl FnOnce(&mut Heartbeats) -> T) -> T {
+        act(&mut self.state().heartbeats)
     }
 
-    /// Notes the pulse of another process. If it has stopped, the waiters for its keys ask again.
-    pub(super) fn saw_pulse(&self, id: PulseId, stored: &Stored) -> Result<(), Unreadable> {
+    /// Notes the heartbeat of another process. If it has stopped, the waiters for its keys ask again.
+    pub(super) fn saw_heartbeat(&self, id: HeartbeatId, stored: &Stored) -> Result<(), Unreadable> {
         let beat = Beat::parse(&stored.value)?;
         let now = self.clock.now();
         let at = now.saturating_sub(stored.age);
         let mut state = self.state();
-        state.pulses.saw(id, beat, stored.version.clone(), at, now);
-        let Pulse::Stopped { .. } = state.pulses.state(id) else {
+        state
+            .heartbeats
+            .saw(id, beat, stored.version.clone(), at, now);
+        let Heartbeat::Stopped { .. } = state.heartbeats.state(id) else {
             return Ok(());
         };
         let waits_for_it = |lock: &Lock| {
             let claims = lock.latest.iter().flat_map(|known| &known.record.claims);
-            let mut pulses = claims.filter_map(|claim| claim.pulse);
-            lock.own.iter().any(OwnClaim::is_place) && pulses.any(|anchor| anchor.id == id)
+            let mut heartbeats = claims.filter_map(|claim| claim.heartbeat);
+            lock.own.iter().any(OwnClaim::is_place) && heartbeats.any(|anchor| anchor.id == id)
         };
         let locks = state.locks.iter();
         let waiting = locks.filter(|(_, lock)| waits_for_it(lock));
@@ -378,13 +385,13 @@ impl Cache {
         Ok(())
     }
 
-    /// Has the pulse of a holder watched for a while.
-    pub(super) fn watch_pulse(&self, id: PulseId) {
+    /// Has the heartbeat of a holder watched for a while.
+    pub(super) fn watch_heartbeat(&self, id: HeartbeatId) {
         let now = self.clock.now();
         let mut state = self.state();
         // Longer than the pause between two looks of a waiter.
         let until = now.saturating_add(UNUSED * 3);
-        if state.watches.want(&Name::Pulse(id), now, until) {
+        if state.watches.want(&Name::Heartbeat(id), now, until) {
             self.watches.notify_one();
         }
     }
@@ -454,9 +461,9 @@ impl Watcher for Cache {
     fn changed(&self, name: &Name, stored: Option<Stored>, wall: i64) {
         let key = match (name, &stored) {
             (Name::Lock(key), _) => key,
-            (Name::Pulse(id), Some(stored)) if self.is_wanted(name) => {
-                if let Err(error) = self.saw_pulse(*id, stored) {
-                    tracing::debug!(%error, "a pulse cannot be read");
+            (Name::Heartbeat(id), Some(stored)) if self.is_wanted(name) => {
+                if let Err(error) = self.saw_heartbeat(*id, stored) {
+                    tracing::debug!(%error, "a heartbeat cannot be read");
                 }
                 return;
             }
@@ -495,8 +502,8 @@ impl Watcher for Cache {
         self.sink.send(BackendEvent::Resync);
     }
 
-    fn own_pulses(&self, now: Instant) -> Vec<(PulseId, Duration)> {
-        self.state().pulses.beating(now)
+    fn own_heartbeats(&self, now: Instant) -> Vec<(HeartbeatId, Duration)> {
+        self.state().heartbeats.beating(now)
     }
 }
 
@@ -514,12 +521,16 @@ impl Snapshot {
 }
 
 impl Moment {
-    const fn view<'a>(self, seen: &'a Observations<HoldId, u64>, pulses: &'a Pulses) -> View<'a> {
+    const fn view<'a>(
+        self,
+        seen: &'a Observations<HoldId, u64>,
+        heartbeats: &'a Heartbeats,
+    ) -> View<'a> {
         View {
             now: self.now,
             wall: self.wall,
             seen,
-            pulses,
+            heartbeats,
             floor: self.floor,
             pace: self.pace,
         }

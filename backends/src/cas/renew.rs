@@ -1,11 +1,11 @@
-//! Renewals: by a write of the key's record at first, and then by the beats of this process's pulse.
+//! Renewals: by a write of the key's record at first, and then by the beats of this process's heartbeat.
 
 use std::{sync::Arc, time::Duration};
 
 use pawl_lock::{
     BackendError, Instant,
     backend::{RenewRequest, Renewed},
-    record::{Form as _, pulse::Beat},
+    record::{Form as _, heartbeat::Beat},
 };
 
 use super::{
@@ -26,13 +26,13 @@ impl<S: Store> Recorded<S> {
         let asked = self.now();
         if !S::IS_LOCAL {
             self.store.note_ttl(ttl);
-            // Before any write, because one whose answer is lost may attach the hold to the pulse.
+            // Before any write, because one whose answer is lost may attach the hold to the heartbeat.
             self.cache.renews(key, hold, ttl);
             self.read_if_old(request).await?;
-            if let Some(ttl) = self.cache.pulse_of(request)
+            if let Some(ttl) = self.cache.heartbeat_of(request)
                 && let Some(sent) = self.beat(ttl).await?
-                // The pulse may have ended meanwhile, and the beat belong to the next one.
-&& self.cache.pulse_of(request).is_some()
+                // The heartbeat may have ended meanwhile, and the beat belong to the next one.
+&& self.cache.heartbeat_of(request).is_some()
             {
                 return Ok(Renewed::Extended {
                     wanted: self.cache.wanted(key, request.mode, self.moment(0)),
@@ -40,7 +40,7 @@ impl<S: Store> Recorded<S> {
                     valid_for: Some(ttl.saturating_sub(asked.saturating_since(sent))),
                 });
             }
-            // The record refers to a pulse that beats. If this one ended, the next call begins another.
+            // The record refers to a heartbeat that beats. If this one ended, the next call begins another.
             if !request.is_confirming && self.beat(ttl).await?.is_none() {
                 self.beat(ttl).await?;
             }
@@ -70,13 +70,15 @@ impl<S: Store> Recorded<S> {
         Ok(())
     }
 
-    /// Extends all holds that refer to the pulse of this process for `ttl`. Answers when the beat was sent; `None` if the pulse was
+    /// Extends all holds that refer to the heartbeat of this process for `ttl`. Answers when the beat was sent; `None` if the heartbeat was
     /// silent for too long or was stopped, and the holds must be written one by one.
     async fn beat(&self, ttl: Duration) -> Result<Option<Instant>, BackendError> {
         let recently = self.now().saturating_sub(ttl / BEATS);
         let gate = Arc::clone(self.beating.lock().entry(ttl).or_default());
         let _turn = gate.lock().await;
-        let last = self.cache.pulses(|pulses| pulses.last_beat(ttl));
+        let last = self
+            .cache
+            .heartbeats(|heartbeats| heartbeats.last_beat(ttl));
         if last >= Some(recently) {
             return Ok(last);
         }
@@ -86,11 +88,11 @@ impl<S: Store> Recorded<S> {
             let random = (self.cache.random)();
             let next = self
                 .cache
-                .pulses(|pulses| pulses.beat(ttl, now, wall, random));
+                .heartbeats(|heartbeats| heartbeats.beat(ttl, now, wall, random));
             let Some(next) = next else {
                 return Ok(None);
             };
-            let name = Name::Pulse(next.id);
+            let name = Name::Heartbeat(next.id);
             let put = Put {
                 name: &name,
                 value: next.beat.value(),
@@ -102,7 +104,7 @@ impl<S: Store> Recorded<S> {
             let current = match self.store.write(put).await? {
                 Written::Done(version) => {
                     self.cache
-                        .pulses(|pulses| pulses.beaten(&next, version, now));
+                        .heartbeats(|heartbeats| heartbeats.beaten(&next, version, now));
                     return Ok(Some(now));
                 }
                 Written::Found(current) => current,
@@ -114,7 +116,7 @@ impl<S: Store> Recorded<S> {
             });
             is_alive = self
                 .cache
-                .pulses(|pulses| pulses.was_refused(&next, found, now));
+                .heartbeats(|heartbeats| heartbeats.was_refused(&next, found, now));
         }
         Ok(None)
     }

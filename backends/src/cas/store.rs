@@ -5,7 +5,7 @@ use std::{future::Future, time::Duration};
 use pawl_lock::{
     BackendError, Instant, Key, Ttl,
     backend::{Finding, Profile},
-    record::{Fence, Form as _, Record, Version, pulse::PulseId},
+    record::{Fence, Form as _, Record, Version, heartbeat::HeartbeatId},
 };
 use sha2::{Digest as _, Sha256};
 
@@ -28,7 +28,7 @@ pub enum Name {
     /// The highest token that was presented for a key.
     Fence(Key),
     /// The heartbeat of a process.
-    Pulse(PulseId),
+    Heartbeat(HeartbeatId),
     /// The last deletion of unused records.
     Sweep,
     /// The highest token of deleted records, where the server cannot compare it with each write.
@@ -53,16 +53,16 @@ impl Name {
         match self {
             Self::Lock(key) => of_key(key),
             Self::Fence(key) => format!("fence.{}", of_key(key)),
-            Self::Pulse(id) => format!("pulse.{id}"),
+            Self::Heartbeat(id) => format!("heartbeat.{id}"),
             Self::Sweep => "sweep".to_owned(),
             Self::Floor => "floor".to_owned(),
         }
     }
 
-    /// The lock, fence or pulse with this [short](Self::short) name and this value.
+    /// The lock, fence or heartbeat with this [short](Self::short) name and this value.
     pub(crate) fn of_short(scope: &Scope, short: &str, value: &[u8]) -> Option<Self> {
         let name = match short.split_once('.') {
-            Some(("pulse", id)) => Self::Pulse(id.parse().ok()?),
+            Some(("heartbeat", id)) => Self::Heartbeat(id.parse().ok()?),
             Some(_) => Self::Fence(Key::try_new(&Fence::parse(value).ok()?.key).ok()?),
             None => Self::Lock(Key::try_new(&Record::parse(value).ok()?.key).ok()?),
         };
@@ -176,7 +176,7 @@ pub trait Watcher: Sync {
     fn resync(&self);
 
     /// This process's heartbeats that are being renewed at `now`, each with its ttl.
-    fn own_pulses(&self, now: Instant) -> Vec<(PulseId, Duration)>;
+    fn own_heartbeats(&self, now: Instant) -> Vec<(HeartbeatId, Duration)>;
 }
 
 /// A server with small records.
@@ -191,7 +191,7 @@ pub trait Watcher: Sync {
 pub trait Store: Send + Sync + 'static {
     /// The backend's properties.
     const PROFILE: Profile;
-    /// Whether the records are in this process. Then each renewal writes the record of its key, instead of a pulse, and all changes are
+    /// Whether the records are in this process. Then each renewal writes the record of its key, instead of a heartbeat, and all changes are
     /// reported without a watch.
     const IS_LOCAL: bool = false;
     /// Whether a record that is not known is read before it is written, because a refused write is expensive.

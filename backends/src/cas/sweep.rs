@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use pawl_lock::{
     BackendError,
-    record::{Fence, Form as _, Sweep, Version, pulse::Beat},
+    record::{Fence, Form as _, Sweep, Version, heartbeat::Beat},
 };
 use tokio::time::{Instant, timeout_at};
 
@@ -17,7 +17,7 @@ use super::{
     store::{Name, Put, Store, Stored, Written},
 };
 
-/// How long the record of a silent pulse stays: longer than any ttl.
+/// How long the record of a silent heartbeat stays: longer than any ttl.
 const SILENT: Duration = Duration::from_hours(3);
 /// How long a fence stays after its last use.
 const FENCED: Duration = Duration::from_hours(31 * 24);
@@ -120,7 +120,7 @@ impl<S: Store> Recorded<S> {
                 }
                 None
             }
-            Name::Pulse(_) => {
+            Name::Heartbeat(_) => {
                 let beat = Beat::parse(&stored.value).ok()?;
                 self.is_older(beat.written_ms, SILENT)
                     .then_some((stored.version, 0))

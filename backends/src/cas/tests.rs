@@ -193,7 +193,7 @@ async fn present(sidecar: &Sidecar, name: &Key, key: usize, token: FencingToken,
     }
 }
 
-/// Holds a key for as long as the sidecar lives, so that its pulse never rests.
+/// Holds a key for as long as the sidecar lives, so that its heartbeat never rests.
 async fn hold(sidecar: Arc<Sidecar>, ttl: u64) {
     let key = own_key(&sidecar.process, ttl);
     loop {

@@ -18,7 +18,7 @@ use super::{
     config::PostgresMode,
     connection::{Connection, Param},
     errors::Failure,
-    held::Pulse,
+    held::Heartbeat,
     key::{read_owner, stored, stored_owner},
 };
 
@@ -114,7 +114,7 @@ pub(super) struct Verdict {
     token: Option<u64>,
     /// The token before it; 0 if there was none.
     before: Option<u64>,
-    pub(super) pulse: Option<Pulse>,
+    pub(super) heartbeat: Option<Heartbeat>,
     /// Whether the oldest waiter wants a shared hold, and its age in milliseconds.
     wanted: Option<(bool, u64)>,
     holder: Option<ShownHolder>,

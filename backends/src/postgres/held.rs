@@ -10,8 +10,8 @@ use pawl_lock::{
 };
 use tokio::sync::Notify;
 
-/// The number of a pulse at the server.
-pub(super) type Pulse = i64;
+/// The number of a heartbeat at the server.
+pub(super) type Heartbeat = i64;
 
 /// The holds of this sidecar.
 #[derive(Default)]
@@ -24,7 +24,7 @@ pub(super) struct OwnHolds {
 #[derive(Default)]
 struct Holds {
     by_id: HashMap<HoldId, Hold>,
-    /// Whether a hold that may be on a pulse has ended here without a release. A pulse would extend it for as long as it beats.
+    /// Whether a hold that may be on a heartbeat has ended here without a release. A heartbeat would extend it for as long as it beats.
     has_orphan: bool,
 }
 
@@ -34,10 +34,10 @@ struct Hold {
     since: Instant,
     /// When it ends unless it is renewed.
     until: Instant,
-    /// Whether a renewal was sent, which may have put it on a pulse.
+    /// Whether a renewal was sent, which may have put it on a heartbeat.
     is_renewed: bool,
-    /// Its pulse and its owner, by the last answer.
-    confirmed: Option<(Pulse, Owner)>,
+    /// Its heartbeat and its owner, by the last answer.
+    confirmed: Option<(Heartbeat, Owner)>,
 }
 
 /// A hold that `pg_locks` shows.
@@ -57,33 +57,38 @@ impl OwnHolds {
         self.changed.notify_one();
     }
 
-    /// Notes a beat of this pulse. Returns whether that is all the request needs.
+    /// Notes a beat of this heartbeat. Returns whether that is all the request needs.
     pub(super) fn is_extended_by(
         &self,
-        pulse: Pulse,
+        heartbeat: Heartbeat,
         request: &RenewRequest,
         now: Instant,
     ) -> bool {
         let mut holds = self.holds.lock();
-        let is_on_it = |hold: &&mut Hold| matches!(&hold.confirmed, Some((own, owner)) if *own == pulse && *owner == request.owner);
+        let is_on_it = |hold: &&mut Hold| matches!(&hold.confirmed, Some((own, owner)) if *own == heartbeat && *owner == request.owner);
         let hold = holds.by_id.get_mut(&request.hold).filter(is_on_it);
         hold.map(|hold| hold.extend(request.ttl, now)).is_some()
     }
 
-    /// Notes a renewal before it is sent. Returns the pulse that the hold was last seen on.
-    pub(super) fn renews(&self, request: &RenewRequest, now: Instant) -> Option<Pulse> {
+    /// Notes a renewal before it is sent. Returns the heartbeat that the hold was last seen on.
+    pub(super) fn renews(&self, request: &RenewRequest, now: Instant) -> Option<Heartbeat> {
         let mut holds = self.holds.lock();
         let hold = holds.entry(request.hold, &request.key, request.mode, now);
         hold.is_renewed = request.mode == Mode::Exclusive;
-        hold.confirmed.as_ref().map(|(pulse, _)| *pulse)
+        hold.confirmed.as_ref().map(|(heartbeat, _)| *heartbeat)
     }
 
-    /// Notes that a renewal extended the hold, which is on this pulse.
-    pub(super) fn renewed(&self, request: &RenewRequest, pulse: Option<Pulse>, now: Instant) {
+    /// Notes that a renewal extended the hold, which is on this heartbeat.
+    pub(super) fn renewed(
+        &self,
+        request: &RenewRequest,
+        heartbeat: Option<Heartbeat>,
+        now: Instant,
+    ) {
         let mut holds = self.holds.lock();
         let hold = holds.entry(request.hold, &request.key, request.mode, now);
         hold.is_renewed = request.mode == Mode::Exclusive;
-        hold.confirmed = pulse.map(|pulse| (pulse, request.owner.clone()));
+        hold.confirmed = heartbeat.map(|heartbeat| (heartbeat, request.owner.clone()));
         hold.extend(request.ttl, now);
     }
 
@@ -103,7 +108,7 @@ impl OwnHolds {
         }
     }
 
-    /// Whether the pulses must not beat again, since the last call.
+    /// Whether the heartbeats must not beat again, since the last call.
     pub(super) fn take_orphan(&self, now: Instant) -> bool {
         self.forget_ended(now);
         std::mem::take(&mut self.holds.lock().has_orphan)

@@ -1,8 +1,8 @@
-//! Renewals. The first one of an exclusive hold writes its row, and puts it on the *pulse* of this sidecar for its ttl. From then on
+//! Renewals. The first one of an exclusive hold writes its row, and puts it on the *heartbeat* of this sidecar for its ttl. From then on
 //! one beat extends all such holds that ask at the same moment.
 //!
-//! A pulse that could not be extended never beats again. Another one begins, and each hold moves to it at its next renewal, if it
-//! has not ended. So neither a locked row of a pulse nor a new epoch costs a hold that the server still has.
+//! A heartbeat that could not be extended never beats again. Another one begins, and each hold moves to it at its next renewal, if it
+//! has not ended. So neither a locked row of a heartbeat nor a new epoch costs a hold that the server still has.
 
 use std::{
     collections::{BTreeSet, HashMap, HashSet},
@@ -23,7 +23,7 @@ use super::{
     calls::{Call, Refused, Verdict},
     connection::Param,
     errors::Failure,
-    held::Pulse,
+    held::Heartbeat,
     key::{stored, stored_owner},
     open::Link,
 };
@@ -34,16 +34,16 @@ const MAX_JOINED: usize = 100;
 /// How often a renewal asks again for a locked row, within [`Common::lock_wait`](super::common::Common::lock_wait).
 const LOCKED_PAUSES: u32 = 8;
 
-/// The pulse that beat, and those of its holds that another sidecar waits for; `None` if that may be any.
-type Beat = Arc<(Pulse, Option<HashSet<String>>)>;
+/// The heartbeat that beat, and those of its holds that another sidecar waits for; `None` if that may be any.
+type Beat = Arc<(Heartbeat, Option<HashSet<String>>)>;
 
-/// The pulse for each ttl, and when it ends without a beat. Locked during a beat.
-type Pulses = Mutex<HashMap<Ttl, (Pulse, Instant)>>;
+/// The heartbeat for each ttl, and when it ends without a beat. Locked during a beat.
+type Heartbeats = Mutex<HashMap<Ttl, (Heartbeat, Instant)>>;
 
 /// Renews holds over one connection.
 pub(super) struct Renewals {
     link: Link,
-    pulses: Arc<Pulses>,
+    heartbeats: Arc<Heartbeats>,
     beats: Joint<Ttl, Result<Beat, BackendError>>,
     rows: Joint<(Ttl, Value), Result<Verdict, BackendError>>,
 }
@@ -52,7 +52,7 @@ impl Renewals {
     pub(super) fn new(link: Link) -> Self {
         Self {
             link,
-            pulses: Arc::default(),
+            heartbeats: Arc::default(),
             beats: Joint::new(usize::MAX),
             rows: Joint::new(MAX_JOINED),
         }
@@ -64,40 +64,42 @@ impl Renewals {
         if request.mode == Mode::Shared || request.is_token_wanted || request.is_confirming {
             return self.renew_row(request, None).await;
         }
-        let (link, pulses) = (self.link.clone(), Arc::clone(&self.pulses));
-        let send = move |ttls: Vec<_>| async move { beat_all(&link, &pulses, &ttls).await };
+        let (link, heartbeats) = (self.link.clone(), Arc::clone(&self.heartbeats));
+        let send = move |ttls: Vec<_>| async move { beat_all(&link, &heartbeats, &ttls).await };
         let beat = self.beats.ask(request.ttl, send).await;
-        let (pulse, wanted) = &*beat.ok_or_else(BackendError::timeout)??;
+        let (heartbeat, wanted) = &*beat.ok_or_else(BackendError::timeout)??;
         let is_wanted = wanted
             .as_ref()
             .is_none_or(|wanted| !wanted.is_empty() && wanted.contains(&request.hold.to_string()));
-        let by_pulse = common.held.is_extended_by(*pulse, request, common.now());
-        let by_pulse = by_pulse.then_some(Renewed::Extended {
+        let by_heartbeat = common
+            .held
+            .is_extended_by(*heartbeat, request, common.now());
+        let by_heartbeat = by_heartbeat.then_some(Renewed::Extended {
             token: None,
             wanted: None,
             valid_for: None,
         });
-        match by_pulse {
+        match by_heartbeat {
             Some(extended) if !is_wanted => Ok(extended),
             // The row names the waiter. If it is locked, the beat is enough.
-            _ => Box::pin(self.renew_row(request, Some(*pulse)))
+            _ => Box::pin(self.renew_row(request, Some(*heartbeat)))
                 .await
-                .or_else(|error| by_pulse.ok_or(error)),
+                .or_else(|error| by_heartbeat.ok_or(error)),
         }
     }
 
-    /// Extends the row of a hold, and moves it to a pulse. While the row is locked, the sidecar waits and asks again, because a call that
+    /// Extends the row of a hold, and moves it to a heartbeat. While the row is locked, the sidecar waits and asks again, because a call that
     /// waits at the server delays all others on its connection.
     async fn renew_row(
         &self,
         request: &RenewRequest,
-        pulse: Option<Pulse>,
+        heartbeat: Option<Heartbeat>,
     ) -> Result<Renewed, BackendError> {
         let common = &self.link.dial().common;
         let row = json!({
             "key": stored(&request.key), "hold": request.hold.to_string(), "shared": request.mode == Mode::Shared,
             "ttl_ms": request.ttl.as_millis(), "owner": stored_owner(&request.owner), "fresh": request.is_token_wanted,
-            "pulse": common.held.renews(request, common.now()), "next_pulse": pulse,
+            "heartbeat": common.held.renews(request, common.now()), "next_heartbeat": heartbeat,
         });
         for _ in 0..LOCKED_PAUSES {
             let link = self.link.clone();
@@ -111,7 +113,9 @@ impl Renewals {
                     return Ok(Renewed::NotOwner);
                 }
                 None => {
-                    common.held.renewed(request, verdict.pulse, common.now());
+                    common
+                        .held
+                        .renewed(request, verdict.heartbeat, common.now());
                     return Ok(Renewed::Extended {
                         token: verdict.token().map_err(|failure| common.fail(failure))?,
                         wanted: verdict.wanted(),
@@ -125,29 +129,33 @@ impl Renewals {
 }
 
 /// Beats once for each ttl that occurs.
-async fn beat_all(link: &Link, pulses: &Pulses, ttls: &[Ttl]) -> Vec<Result<Beat, BackendError>> {
-    let mut pulses = pulses.lock().await;
+async fn beat_all(
+    link: &Link,
+    heartbeats: &Heartbeats,
+    ttls: &[Ttl],
+) -> Vec<Result<Beat, BackendError>> {
+    let mut heartbeats = heartbeats.lock().await;
     let common = &link.dial().common;
     let now = common.now();
     let has_orphan = common.held.take_orphan(now);
-    pulses.retain(|_, (_, until)| now < *until && !has_orphan);
+    heartbeats.retain(|_, (_, until)| now < *until && !has_orphan);
     let different: BTreeSet<_> = ttls.iter().copied().collect();
     let beats = different.into_iter().map(|ttl| {
-        let known = pulses.get(&ttl).map(|(pulse, _)| *pulse);
+        let known = heartbeats.get(&ttl).map(|(heartbeat, _)| *heartbeat);
         async move { (ttl, beat(link, known, ttl).await) }
     });
     let beats: HashMap<_, _> = join_all(beats).await.into_iter().collect();
     for (ttl, beat) in &beats {
         let until = common.now().saturating_add(ttl.as_duration());
-        pulses.extend(beat.iter().map(|beat| (*ttl, (beat.0, until))));
+        heartbeats.extend(beat.iter().map(|beat| (*ttl, (beat.0, until))));
     }
     ttls.iter().map(|ttl| beats[ttl].clone()).collect()
 }
 
-async fn beat(link: &Link, known: Option<Pulse>, ttl: Ttl) -> Result<Beat, BackendError> {
+async fn beat(link: &Link, known: Option<Heartbeat>, ttl: Ttl) -> Result<Beat, BackendError> {
     let params: &[Param<'_>] = &[
         (&known, Type::INT8),
-        (&rand::random::<Pulse>(), Type::INT8),
+        (&rand::random::<Heartbeat>(), Type::INT8),
         (&i64::from(ttl.as_millis()), Type::INT8),
     ];
     let asked = link.ask(|connection| async move { connection.call(Call::Beat, params).await });

@@ -29,7 +29,7 @@ pub fn grants_sql(schema: &SchemaName, role: &str) -> String {
         "GRANT USAGE ON SCHEMA {schema} TO {role};\n\
          GRANT SELECT ON {schema}.schema_version, {schema}.holds TO {role};\n\
          GRANT SELECT, INSERT, UPDATE, DELETE ON {schema}.locks, {schema}.sharers, {schema}.waiters, \
-         {schema}.abandoned, {schema}.fences, {schema}.runs, {schema}.pulses, {schema}.epochs, {schema}.marks TO {role};\n\
+         {schema}.abandoned, {schema}.fences, {schema}.runs, {schema}.heartbeats, {schema}.epochs, {schema}.canaries TO {role};\n\
          GRANT EXECUTE ON ALL FUNCTIONS IN SCHEMA {schema} TO {role};\n"
     )
 }

@@ -7,7 +7,7 @@
 //! # Time
 //! A claim ends when it was seen unchanged for its time. Each process counts that time on its boot clock, from when it first saw the
 //! claim; the owner counts from before it sent it ([`crate::observation`]). A hold that is renewed refers to the heartbeat of
-//! its process, its [pulse], and then lives as long as that does.
+//! its process, its [heartbeat], and then lives as long as that does.
 //!
 //! Wall times in a record come from the server's clock. They end marks and `minHold`, order the
 //! queue, and tell a sweep what is unused. No lease and no token depends on them.
@@ -26,12 +26,12 @@ use crate::{
     lease::Mode,
 };
 pub use draft::{Draft, Need, View};
-use pulse::Anchor;
+use heartbeat::Anchor;
 
 mod draft;
 mod form;
+pub mod heartbeat;
 mod overdue;
-pub mod pulse;
 
 /// The newest format that is understood.
 pub const FORMAT: u32 = 1;
@@ -117,9 +117,9 @@ pub struct Claim {
     /// Whether its sidecar may keep it without a lease.
     #[serde(default, skip_serializing_if = "form::is_default")]
     pub may_idle: bool,
-    /// The pulse that extends it.
+    /// The heartbeat that extends it.
     #[serde(default, skip_serializing_if = "form::is_default")]
-    pub pulse: Option<Anchor>,
+    pub heartbeat: Option<Anchor>,
     /// The end of its `minHold` in milliseconds since 1970, if it was released before. The wall clock counts here, because a process that
     /// tries once cannot observe how long ago that was.
     #[serde(default, skip_serializing_if = "form::is_default")]
@@ -235,7 +235,7 @@ impl Claim {
             revision: 0,
             is_given: false,
             may_idle: request.may_idle,
-            pulse: None,
+            heartbeat: None,
             rests_until_ms: None,
             unknown: Map::new(),
         }

@@ -46,7 +46,7 @@ impl Cached {
     ) -> Vec<BackendEvent> {
         let Self {
             locks,
-            pulses,
+            heartbeats,
             sessions,
             ..
         } = self;
@@ -59,7 +59,7 @@ impl Cached {
         }
         let record = record.unwrap_or_default();
         let revision = record.revision;
-        let draft = Draft::new(record, moment.view(&lock.seen, pulses), 0);
+        let draft = Draft::new(record, moment.view(&lock.seen, heartbeats), 0);
         let mut events = Vec::new();
         let mut wanted = None;
         for own in &mut lock.own {
@@ -149,7 +149,7 @@ impl OwnClaim {
             part: Role::Place(Box::new(request.clone())),
             revision,
             until: now.saturating_add(keep + ttl),
-            may_have_pulse: false,
+            may_have_heartbeat: false,
             lock_delay: request.lock_delay,
             ttl,
         }

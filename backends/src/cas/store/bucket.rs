@@ -1,7 +1,7 @@
 //! The backend `bucket`: records in the objects of S3, Google Cloud Storage or Azure Blob Storage, by their conditional writes.
 //!
 //! * **One object a record.** Its version is its ETag or generation. An ETag may be a hash of the content, and no two writes of a lock
-//!   or a pulse have the same content.
+//!   or a heartbeat have the same content.
 //! * **There are no notifications.** Waiters poll, and no hold is kept idle.
 //! * **Servers differ in the conditions that they check.** So they are [tried](probe) before the first write and the first deletion.
 

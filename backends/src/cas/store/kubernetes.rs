@@ -1,7 +1,7 @@
 //! The backend `kubernetes`: records in the Leases (`coordination.k8s.io/v1`) of the policy's namespace, without any other server.
 //!
 //! * **One Lease a record** ([`lease`]). Each write carries the `uid` and the `resourceVersion` that were read.
-//! * **No Lease is shared with another program.** Its `renewTime` does not change while a pulse extends the hold, so client-go's leader
+//! * **No Lease is shared with another program.** Its `renewTime` does not change while a heartbeat extends the hold, so client-go's leader
 //!   election would take it.
 //! * **The API server serves the whole cluster**, so attempts have a [`budget`].
 

@@ -170,7 +170,7 @@ async fn each_dead_waiter_delays_the_others_for_a_ttl() {
     assert!(a.time_to_get(&short()).await < millis(4_000));
 }
 
-/// The pulse goes on, because another hold is renewed.
+/// The heartbeat goes on, because another hold is renewed.
 #[tokio::test(start_paused = true)]
 async fn a_hold_whose_release_is_lost_ends_after_its_ttl_and_its_lock_delay() {
     let [a, b] = backends();
@@ -256,7 +256,7 @@ async fn a_confirming_renewal_attaches_no_claim_to_a_silent_heartbeat() {
     a.renew_hold(&hold, true).await;
 
     let record = a.record_of(&hold.key).await.unwrap();
-    assert_eq!(record.claim(hold.hold).unwrap().pulse, None);
+    assert_eq!(record.claim(hold.hold).unwrap().heartbeat, None);
 }
 
 /// The holder dies right after a beat, and its heartbeat is deleted.

@@ -56,9 +56,9 @@ pub(super) enum Flaw {
     CountsFromBefore,
     /// A record is deleted although it was written since the sweep read it.
     DeletesAnyVersion,
-    /// A pulse is stopped before its ttl has passed.
+    /// A heartbeat is stopped before its ttl has passed.
     StopsEarly,
-    /// A pulse is stopped although it has beaten since it was read.
+    /// A heartbeat is stopped although it has beaten since it was read.
     StopsAnyVersion,
     /// A record is written without the fields of a newer version.
     DropsFields,
@@ -201,7 +201,7 @@ impl World {
         let mut state = self.state.lock();
         state
             .records
-            .retain(|name, _| !matches!(name, Name::Pulse(_)));
+            .retain(|name, _| !matches!(name, Name::Heartbeat(_)));
         state.deletions += 1;
     }
 

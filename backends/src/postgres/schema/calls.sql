@@ -24,14 +24,14 @@ BEGIN
   SELECT "pawl".hash_key(p_scope, p_key), p_scope, p_key, "pawl".next_token(0, 1, e.number, v_now_us), e.number, p_hold,
          p_owner, p_channel, v_now, v_now + p_ttl_ms * interval '1 millisecond', p_idle
   FROM "pawl".epochs e
-  WHERE e.mark = (SELECT m.xmin FROM "pawl".marks m WHERE m.system = current_setting('pawl.system', true) LIMIT 1)
+  WHERE e.canary = (SELECT m.xmin FROM "pawl".canaries m WHERE m.system = current_setting('pawl.system', true) LIMIT 1)
     AND e.quiet_until <= v_now AND e.replaced_at <= v_now - interval '61 minutes' AND e.served_ms >= p_ttl_ms
     AND v_now_us <= p_not_after_us
   ON CONFLICT (id) DO UPDATE
   SET token = "pawl".next_token(l.token, l.epoch, excluded.epoch, v_now_us), token_before = l.token, epoch = excluded.epoch,
       hold = excluded.hold, owner = excluded.owner, channel = excluded.channel, since = excluded.since,
       expires_at = excluded.expires_at, may_idle = excluded.may_idle, used_on = excluded.used_on
-  WHERE l.hold IS NULL AND l.pulse IS NULL AND NOT l.has_others AND l.abandoned_until <= excluded.since
+  WHERE l.hold IS NULL AND l.heartbeat IS NULL AND NOT l.has_others AND l.abandoned_until <= excluded.since
     AND l.key = excluded.key AND l.scope = excluded.scope
   RETURNING format('{"token":%s,"before":%s,"now_us":%s}', l.token, coalesce(l.token_before, 0), v_now_us) INTO v_answer;
   RETURN v_answer;
@@ -39,7 +39,7 @@ END
 $$;
 
 -- Removes a hold from a key whose row is locked, and returns whether it had not expired. An expired hold is kept, because it
--- shows when its holder was lost. It leaves its pulse, which a beat in flight may extend.
+-- shows when its holder was lost. It leaves its heartbeat, which a beat in flight may extend.
 CREATE OR REPLACE FUNCTION "pawl".let_go(p_id bigint, p_hold uuid) RETURNS boolean
 LANGUAGE plpgsql AS $$
 DECLARE
@@ -47,8 +47,8 @@ DECLARE
   v_was_owner boolean;
 BEGIN
   UPDATE "pawl".locks l
-  SET hold = CASE WHEN "pawl".ends_at(l.expires_at, l.pulse) <= v_now THEN l.hold END,
-      expires_at = "pawl".ends_at(l.expires_at, l.pulse), pulse = NULL
+  SET hold = CASE WHEN "pawl".ends_at(l.expires_at, l.heartbeat) <= v_now THEN l.hold END,
+      expires_at = "pawl".ends_at(l.expires_at, l.heartbeat), heartbeat = NULL
   WHERE l.id = p_id AND l.hold = p_hold RETURNING l.hold IS NULL INTO v_was_owner;
   IF FOUND THEN
     RETURN v_was_owner;
@@ -97,14 +97,14 @@ BEGIN
     RETURN json_build_object('error', 'late', 'now_us', v_now_us)::text;
   END IF;
 
-  -- A hold that has ended by its pulse is taken only after that was stopped. The statement waits for a beat in flight, and no later
-  -- one succeeds. A pulse without a hold is left by an administrator who removed the hold: then its sidecar must notice that.
-  IF v_lock.pulse IS NOT NULL THEN
+  -- A hold that has ended by its heartbeat is taken only after that was stopped. The statement waits for a beat in flight, and no later
+  -- one succeeds. A heartbeat without a hold is left by an administrator who removed the hold: then its sidecar must notice that.
+  IF v_lock.heartbeat IS NOT NULL THEN
     IF v_lock.hold IS NULL OR v_lock.expires_at <= v_now THEN
-      UPDATE "pawl".pulses p SET is_stopped = true
-      WHERE p.id = v_lock.pulse AND NOT p.is_stopped AND (v_lock.hold IS NULL OR p.expires_at <= v_now);
+      UPDATE "pawl".heartbeats p SET is_stopped = true
+      WHERE p.id = v_lock.heartbeat AND NOT p.is_stopped AND (v_lock.hold IS NULL OR p.expires_at <= v_now);
     END IF;
-    v_lock.expires_at := "pawl".ends_at(v_lock.expires_at, v_lock.pulse);
+    v_lock.expires_at := "pawl".ends_at(v_lock.expires_at, v_lock.heartbeat);
   END IF;
 
   -- The exclusive hold. If it belongs to this attempt, it is extended, because its answer may have been lost.
@@ -167,7 +167,7 @@ BEGIN
     END IF;
     UPDATE "pawl".locks l
     SET token = v_token, token_before = l.token, epoch = v_epoch.number, hold = CASE WHEN NOT p_shared THEN p_hold END,
-        owner = p_owner, channel = p_channel, since = v_now, expires_at = v_expires_at, pulse = NULL, may_idle = p_idle,
+        owner = p_owner, channel = p_channel, since = v_now, expires_at = v_expires_at, heartbeat = NULL, may_idle = p_idle,
         has_others = p_shared OR v_has_waiters, used_on = (v_now AT TIME ZONE 'UTC')::date
     WHERE l.id = v_lock.id;
     IF p_shared THEN
@@ -232,8 +232,8 @@ DECLARE
   v_has_others boolean;
   v_was_owner boolean := true;
 BEGIN
-  -- The common case: an exclusive hold that needs no pulse.
-  UPDATE "pawl".locks l SET hold = NULL, pulse = NULL WHERE l.id = v_id AND l.hold = p_hold AND l.expires_at > clock_timestamp()
+  -- The common case: an exclusive hold that needs no heartbeat.
+  UPDATE "pawl".locks l SET hold = NULL, heartbeat = NULL WHERE l.id = v_id AND l.hold = p_hold AND l.expires_at > clock_timestamp()
   RETURNING l.has_others INTO v_has_others;
   IF NOT FOUND THEN
     SELECT l.has_others INTO v_has_others FROM "pawl".locks l WHERE l.id = v_id FOR UPDATE;
@@ -288,9 +288,9 @@ CREATE OR REPLACE FUNCTION "pawl".rest_lock(p_scope text, p_key text, p_hold uui
 LANGUAGE plpgsql AS $$
 BEGIN
   UPDATE "pawl".locks l
-  SET hold = '00000000-0000-0000-0000-000000000000', pulse = NULL, may_idle = false,
+  SET hold = '00000000-0000-0000-0000-000000000000', heartbeat = NULL, may_idle = false,
       expires_at = clock_timestamp() + p_rest_ms * interval '1 millisecond'
-  WHERE l.id = "pawl".hash_key(p_scope, p_key) AND l.hold = p_hold AND "pawl".ends_at(l.expires_at, l.pulse) > clock_timestamp();
+  WHERE l.id = "pawl".hash_key(p_scope, p_key) AND l.hold = p_hold AND "pawl".ends_at(l.expires_at, l.heartbeat) > clock_timestamp();
   RETURN FOUND::text;
 END
 $$;
@@ -301,7 +301,7 @@ LANGUAGE plpgsql AS $$
 BEGIN
   -- The next grant waits for this row, so its holder sees the mark.
   PERFORM FROM "pawl".locks l
-  WHERE l.id = "pawl".hash_key(p_scope, p_key) AND l.hold = p_hold AND "pawl".ends_at(l.expires_at, l.pulse) > clock_timestamp()
+  WHERE l.id = "pawl".hash_key(p_scope, p_key) AND l.hold = p_hold AND "pawl".ends_at(l.expires_at, l.heartbeat) > clock_timestamp()
   FOR UPDATE;
   IF FOUND THEN
     INSERT INTO "pawl".runs (scope, key, token, done_at, keep_until)
@@ -337,8 +337,8 @@ BEGIN
 END
 $$;
 
--- Extends the holds of the pulse p_id. If that has expired or is stopped, or if its row is locked, the pulse p_next begins instead,
--- without holds. Answers [the pulse that beats, those of its holds that somebody waits for]. These are null if they are
+-- Extends the holds of the heartbeat p_id. If that has expired or is stopped, or if its row is locked, the heartbeat p_next begins instead,
+-- without holds. Answers [the heartbeat that beats, those of its holds that somebody waits for]. These are null if they are
 -- too many for the server's buffer: it would send them before the commit, and might wait for a stopped sidecar with the row locked.
 CREATE OR REPLACE FUNCTION "pawl".beat(p_id bigint, p_next bigint, p_ttl_ms bigint) RETURNS text
 LANGUAGE plpgsql AS $$
@@ -347,26 +347,26 @@ DECLARE
   v_wanted text[];
   v_until CONSTANT timestamptz := clock_timestamp() + p_ttl_ms * interval '1 millisecond';
 BEGIN
-  UPDATE "pawl".pulses p SET expires_at = greatest(p.expires_at, v_until)
-  WHERE p.id = (SELECT x.id FROM "pawl".pulses x WHERE x.id = p_id FOR UPDATE SKIP LOCKED)
+  UPDATE "pawl".heartbeats p SET expires_at = greatest(p.expires_at, v_until)
+  WHERE p.id = (SELECT x.id FROM "pawl".heartbeats x WHERE x.id = p_id FOR UPDATE SKIP LOCKED)
     AND NOT p.is_stopped AND p.epoch = v_epoch.number AND p.expires_at > clock_timestamp();
   IF NOT FOUND THEN
-    INSERT INTO "pawl".pulses (id, epoch, expires_at) VALUES (p_next, v_epoch.number, v_until) ON CONFLICT (id) DO NOTHING;
+    INSERT INTO "pawl".heartbeats (id, epoch, expires_at) VALUES (p_next, v_epoch.number, v_until) ON CONFLICT (id) DO NOTHING;
     RETURN json_build_array(p_next, '[]'::json)::text;
   END IF;
   -- A subquery for each key with waiters, because the planner might otherwise read all keys.
   v_wanted := array_remove(ARRAY(
-    SELECT (SELECT replace(l.hold::text, '-', '') FROM "pawl".locks l WHERE l.id = w.lock_id AND l.pulse = p_id)
+    SELECT (SELECT replace(l.hold::text, '-', '') FROM "pawl".locks l WHERE l.id = w.lock_id AND l.heartbeat = p_id)
     FROM "pawl".waiters w GROUP BY w.lock_id
   ), NULL);
   RETURN json_build_array(p_id, CASE WHEN cardinality(v_wanted) <= 200 THEN v_wanted END)::text;
 END
 $$;
 
--- Extends holds one by one, with an answer for each request: the hold's pulse and its oldest waiter, or an error: ended, locked
+-- Extends holds one by one, with an answer for each request: the hold's heartbeat and its oldest waiter, or an error: ended, locked
 -- (another transaction has locked a row that it changes). It waits for no row. A request with `fresh` gets a new token.
 --
--- An exclusive hold moves to next_pulse, if it has the pulse that the request names. So a late call moves nothing back.
+-- An exclusive hold moves to next_heartbeat, if it has the heartbeat that the request names. So a late call moves nothing back.
 CREATE OR REPLACE FUNCTION "pawl".renew_locks(p_scope text, p_requests json, p_longest_ms bigint) RETURNS text
 LANGUAGE plpgsql AS $$
 DECLARE
@@ -374,14 +374,14 @@ DECLARE
   v_answers text[];
   v_now timestamptz;
   v_token bigint;
-  v_pulse bigint;
+  v_heartbeat bigint;
   v_has_others boolean;
   r record;
 BEGIN
   FOR r IN
     SELECT "pawl".hash_key(p_scope, x.key) AS id, x.ttl_ms * interval '1 millisecond' AS ttl, x.*
     FROM json_to_recordset(p_requests)
-      x (key text, hold uuid, shared boolean, ttl_ms bigint, owner text, fresh boolean, pulse bigint, next_pulse bigint)
+      x (key text, hold uuid, shared boolean, ttl_ms bigint, owner text, fresh boolean, heartbeat bigint, next_heartbeat bigint)
   LOOP
     -- Shared holds lock their own rows, so that the calls of other holders do not keep them from being renewed.
     PERFORM WHERE ((r.fresh OR NOT r.shared) AND NOT EXISTS (SELECT FROM "pawl".locks l WHERE l.id = r.id FOR UPDATE SKIP LOCKED)
@@ -395,13 +395,13 @@ BEGIN
     v_now := clock_timestamp();
     IF r.shared THEN
       UPDATE "pawl".sharers s SET expires_at = greatest(s.expires_at, v_now + r.ttl), owner = r.owner
-      WHERE s.lock_id = r.id AND s.hold = r.hold AND s.expires_at > v_now RETURNING NULL::bigint, true INTO v_pulse, v_has_others;
+      WHERE s.lock_id = r.id AND s.hold = r.hold AND s.expires_at > v_now RETURNING NULL::bigint, true INTO v_heartbeat, v_has_others;
     ELSE
       UPDATE "pawl".locks l
-      SET expires_at = greatest("pawl".ends_at(l.expires_at, l.pulse), v_now + r.ttl), owner = r.owner,
-          pulse = coalesce(CASE WHEN l.pulse IS NOT DISTINCT FROM r.pulse THEN r.next_pulse END, l.pulse)
-      WHERE l.id = r.id AND l.hold = r.hold AND "pawl".ends_at(l.expires_at, l.pulse) > v_now
-      RETURNING l.pulse, l.has_others INTO v_pulse, v_has_others;
+      SET expires_at = greatest("pawl".ends_at(l.expires_at, l.heartbeat), v_now + r.ttl), owner = r.owner,
+          heartbeat = coalesce(CASE WHEN l.heartbeat IS NOT DISTINCT FROM r.heartbeat THEN r.next_heartbeat END, l.heartbeat)
+      WHERE l.id = r.id AND l.hold = r.hold AND "pawl".ends_at(l.expires_at, l.heartbeat) > v_now
+      RETURNING l.heartbeat, l.has_others INTO v_heartbeat, v_has_others;
     END IF;
     IF NOT FOUND THEN
       v_answers := v_answers || '{"error":"ended"}'::text;
@@ -415,7 +415,7 @@ BEGIN
       UPDATE "pawl".sharers s SET token = v_token WHERE s.lock_id = r.id AND s.hold = r.hold;
     END IF;
     v_answers := v_answers || json_build_object(
-      'token', v_token, 'pulse', v_pulse,
+      'token', v_token, 'heartbeat', v_heartbeat,
       'wanted', CASE WHEN v_has_others THEN "pawl".wanted(r.id, r.hold, r.shared, v_now) END)::text;
   END LOOP;
   RETURN '[' || array_to_string(v_answers, ',') || ']';

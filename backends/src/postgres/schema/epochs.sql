@@ -1,12 +1,12 @@
 -- Pawl in Postgres: epochs. Version 1.
 --
 -- A server that crashed, a standby that was promoted, and restored tables may lack grants whose holders still rely on them.
--- Each epoch has a mark in an unlogged table. The server empties that table after a crash or a promotion, and keeps it if it
--- is shut down cleanly. The first call that does not find the mark begins the next epoch: nothing is granted until every hold
+-- Each epoch has a canary in an unlogged table. The server empties that table after a crash or a promotion, and keeps it if it
+-- is shut down cleanly. The first call that does not find the canary begins the next epoch: nothing is granted until every hold
 -- has expired that may have been lost. Holds that still exist can be renewed and released as before.
 --
--- A dump or a copy contains the mark too. So the epoch names the transaction that wrote it, which is that of the restore
--- afterwards (xmin), and the mark names its database, which a copy of the files does not change.
+-- A dump or a copy contains the canary too. So the epoch names the transaction that wrote it, which is that of the restore
+-- afterwards (xmin), and the canary names its database, which a copy of the files does not change.
 
 -- Sets whether the commit of this transaction waits for the disk. Always true, so that it can be the condition of a call.
 CREATE OR REPLACE FUNCTION "pawl".commit_as(p_durable boolean) RETURNS boolean
@@ -33,7 +33,7 @@ END
 $$;
 
 -- What a promotion or a restore changes, and a restart does not: the timeline, and the transaction that wrote the schema's
--- version. A dump without unlogged tables has no mark, so that the mark alone does not tell its restore from a crash.
+-- version. A dump without unlogged tables has no canary, so that the canary alone does not tell its restore from a crash.
 CREATE OR REPLACE FUNCTION "pawl".history() RETURNS text
 LANGUAGE plpgsql AS $$
 BEGIN
@@ -51,7 +51,7 @@ $$;
 CREATE OR REPLACE FUNCTION "pawl".lost_until(p_replaced_at timestamptz, p_ttl_ms bigint) RETURNS timestamptz
 LANGUAGE sql STABLE AS $$ SELECT p_replaced_at + interval '45 s' + p_ttl_ms * interval '1 millisecond' $$;
 
--- Begins the next epoch if the mark of this one is missing, and records the longest ttls before their first use.
+-- Begins the next epoch if the canary of this one is missing, and records the longest ttls before their first use.
 --
 -- The longest granted ttl is recorded durably. So after a crash it tells when all lost holds have expired. A promoted
 -- standby or a restored dump may lack that record too. Then the longest ttl that a policy allows counts, which is recorded
@@ -67,7 +67,7 @@ BEGIN
   PERFORM "pawl".commit_as(true);
   SELECT e.* INTO STRICT v_epoch FROM "pawl".epochs e FOR UPDATE;
   v_now := clock_timestamp();
-  IF NOT EXISTS (SELECT FROM "pawl".marks m WHERE m.xmin = v_epoch.mark AND m.system = v_system) THEN
+  IF NOT EXISTS (SELECT FROM "pawl".canaries m WHERE m.xmin = v_epoch.canary AND m.system = v_system) THEN
     IF v_history <> v_epoch.history THEN
       v_epoch.replaced_at := v_now;
     END IF;
@@ -76,8 +76,8 @@ BEGIN
     v_epoch.quiet_until := greatest(
       v_epoch.quiet_until, "pawl".lost_until(v_epoch.replaced_at, 0),
       v_now + greatest(v_epoch.served_ms, v_epoch.served_before_ms) * interval '1 millisecond');
-    DELETE FROM "pawl".marks;
-    INSERT INTO "pawl".marks (system) VALUES (v_system) RETURNING xmin INTO v_epoch.mark;
+    DELETE FROM "pawl".canaries;
+    INSERT INTO "pawl".canaries (system) VALUES (v_system) RETURNING xmin INTO v_epoch.canary;
   END IF;
   v_epoch.served_ms := greatest(v_epoch.served_ms, p_ttl_ms);
   v_epoch.allowed_ms := greatest(v_epoch.allowed_ms, p_allowed_ms);
@@ -86,7 +86,7 @@ BEGIN
       v_epoch.served_ms, v_epoch.served_before_ms, v_epoch.allowed_ms, v_epoch.allowed_before_ms)));
   END IF;
   UPDATE "pawl".epochs e
-  SET mark = v_epoch.mark, number = v_epoch.number, history = v_epoch.history, quiet_until = v_epoch.quiet_until,
+  SET canary = v_epoch.canary, number = v_epoch.number, history = v_epoch.history, quiet_until = v_epoch.quiet_until,
       replaced_at = v_epoch.replaced_at, served_ms = v_epoch.served_ms, allowed_ms = v_epoch.allowed_ms
   WHERE e.* IS DISTINCT FROM v_epoch;
   RETURN v_epoch;
@@ -107,8 +107,8 @@ DECLARE
   v_epoch "pawl".epochs;
 BEGIN
   SELECT e.* INTO v_epoch FROM "pawl".epochs e
-  WHERE e.mark = (
-    SELECT m.xmin FROM "pawl".marks m
+  WHERE e.canary = (
+    SELECT m.xmin FROM "pawl".canaries m
     WHERE m.system = coalesce(nullif(current_setting('pawl.system', true), ''), "pawl".system_id()) LIMIT 1
   );
   IF NOT FOUND OR v_epoch.served_ms < p_ttl_ms THEN

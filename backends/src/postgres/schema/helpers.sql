@@ -17,13 +17,13 @@ CREATE OR REPLACE FUNCTION "pawl".hash_key(p_scope text, p_key text) RETURNS big
 LANGUAGE sql IMMUTABLE AS $$ SELECT hashtextextended('"pawl"' || chr(10) || p_scope || chr(10) || p_key, 0) $$;
 
 -- When an exclusive hold ends, unless it is renewed.
-CREATE OR REPLACE FUNCTION "pawl".ends_at(p_expires_at timestamptz, p_pulse bigint) RETURNS timestamptz
+CREATE OR REPLACE FUNCTION "pawl".ends_at(p_expires_at timestamptz, p_heartbeat bigint) RETURNS timestamptz
 LANGUAGE plpgsql STABLE AS $$
 BEGIN
-  IF p_pulse IS NULL THEN
+  IF p_heartbeat IS NULL THEN
     RETURN p_expires_at;
   END IF;
-  RETURN greatest(p_expires_at, (SELECT p.expires_at FROM "pawl".pulses p WHERE p.id = p_pulse));
+  RETURN greatest(p_expires_at, (SELECT p.expires_at FROM "pawl".heartbeats p WHERE p.id = p_heartbeat));
 END
 $$;
 
@@ -76,7 +76,7 @@ DECLARE
 BEGIN
   SELECT l.key, EXISTS (SELECT FROM "pawl".sharers s WHERE s.lock_id = p_id AND s.expires_at > p_now)
   INTO v_key, v_has_holders FROM "pawl".locks l
-  WHERE l.id = p_id AND l.has_others AND (l.hold IS NULL OR "pawl".ends_at(l.expires_at, l.pulse) <= p_now);
+  WHERE l.id = p_id AND l.has_others AND (l.hold IS NULL OR "pawl".ends_at(l.expires_at, l.heartbeat) <= p_now);
   IF NOT FOUND THEN
     RETURN;
   END IF;
@@ -112,7 +112,7 @@ $$;
 -- All holds, for administrators.
 CREATE OR REPLACE VIEW "pawl".holds AS
 SELECT h.* FROM (
-  SELECT l.scope, l.key, false AS is_shared, l.owner, l.token, l.since, "pawl".ends_at(l.expires_at, l.pulse) AS expires_at,
+  SELECT l.scope, l.key, false AS is_shared, l.owner, l.token, l.since, "pawl".ends_at(l.expires_at, l.heartbeat) AS expires_at,
          l.may_idle, l.id
   FROM "pawl".locks l WHERE l.hold IS NOT NULL
   UNION ALL
@@ -120,12 +120,12 @@ SELECT h.* FROM (
   FROM "pawl".sharers s JOIN "pawl".locks l ON l.id = s.lock_id
 ) h WHERE h.expires_at > clock_timestamp();
 
--- A beat does not read the rows of its holds. So if an administrator deletes one, its pulse stops, and its sidecar renews them
--- one by one. Without a row (TRUNCATE) all pulses stop.
-CREATE OR REPLACE FUNCTION "pawl".stop_pulse() RETURNS trigger
+-- A beat does not read the rows of its holds. So if an administrator deletes one, its heartbeat stops, and its sidecar renews them
+-- one by one. Without a row (TRUNCATE) all heartbeats stop.
+CREATE OR REPLACE FUNCTION "pawl".stop_heartbeat() RETURNS trigger
 LANGUAGE plpgsql AS $$
 BEGIN
-  UPDATE "pawl".pulses p SET is_stopped = true WHERE NOT p.is_stopped AND p.id = coalesce(OLD.pulse, p.id);
+  UPDATE "pawl".heartbeats p SET is_stopped = true WHERE NOT p.is_stopped AND p.id = coalesce(OLD.heartbeat, p.id);
   RETURN NULL;
 END
 $$;
@@ -134,9 +134,9 @@ DO $$
 BEGIN
   -- They are not replaced, because that would lock the table against all calls.
   IF NOT EXISTS (SELECT FROM pg_trigger t WHERE t.tgrelid = '"pawl".locks'::regclass AND t.tgname = 'deleted') THEN
-    CREATE TRIGGER deleted AFTER DELETE ON "pawl".locks FOR EACH ROW WHEN (OLD.pulse IS NOT NULL)
-    EXECUTE FUNCTION "pawl".stop_pulse();
-    CREATE TRIGGER truncated AFTER TRUNCATE ON "pawl".locks EXECUTE FUNCTION "pawl".stop_pulse();
+    CREATE TRIGGER deleted AFTER DELETE ON "pawl".locks FOR EACH ROW WHEN (OLD.heartbeat IS NOT NULL)
+    EXECUTE FUNCTION "pawl".stop_heartbeat();
+    CREATE TRIGGER truncated AFTER TRUNCATE ON "pawl".locks EXECUTE FUNCTION "pawl".stop_heartbeat();
   END IF;
 END
 $$;

@@ -45,8 +45,8 @@ CREATE TABLE IF NOT EXISTS "pawl".locks (
   channel text,
   since timestamptz,
   expires_at timestamptz,
-  -- The pulse that extends the hold beyond expires_at, from its first renewal on.
-  pulse bigint,
+  -- The heartbeat that extends the hold beyond expires_at, from its first renewal on.
+  heartbeat bigint,
   -- Whether its sidecar may keep the hold without a lease.
   may_idle boolean NOT NULL DEFAULT false,
   -- False only if the key has neither places in the queue nor shared holds, and until when calls of an abandoned attempt may
@@ -59,7 +59,7 @@ CREATE TABLE IF NOT EXISTS "pawl".locks (
 CREATE INDEX IF NOT EXISTS locks_used_on ON "pawl".locks (used_on);
 
 -- The heartbeat of a sidecar, one for each ttl. A beat extends all exclusive holds that refer to it.
-CREATE TABLE IF NOT EXISTS "pawl".pulses (
+CREATE TABLE IF NOT EXISTS "pawl".heartbeats (
   id bigint PRIMARY KEY,
   -- It beats in this epoch alone, because another one may lack some of its holds.
   epoch integer NOT NULL,
@@ -123,8 +123,8 @@ CREATE INDEX IF NOT EXISTS runs_keep_until ON "pawl".runs (keep_until);
 -- The current epoch, in one row. An epoch ends when the server may have lost commits: see epochs.sql.
 CREATE TABLE IF NOT EXISTS "pawl".epochs (
   is_only boolean PRIMARY KEY DEFAULT true CHECK (is_only),
-  -- The transaction that wrote the epoch's mark.
-  mark xid NOT NULL,
+  -- The transaction that wrote the epoch's canary.
+  canary xid NOT NULL,
   number integer NOT NULL,
   -- What a promotion or a restore changes, and a restart does not.
   history text NOT NULL,
@@ -140,9 +140,9 @@ CREATE TABLE IF NOT EXISTS "pawl".epochs (
   turned_at timestamptz NOT NULL DEFAULT clock_timestamp()
 );
 
--- The mark of the current epoch. Crash recovery and promotion empty this table, because it is not logged. A clean shutdown
+-- The canary of the current epoch. Crash recovery and promotion empty this table, because it is not logged. A clean shutdown
 -- keeps it. A restore writes the row in another transaction than the epoch names, and may leave a second row.
-CREATE UNLOGGED TABLE IF NOT EXISTS "pawl".marks (
+CREATE UNLOGGED TABLE IF NOT EXISTS "pawl".canaries (
   is_only boolean PRIMARY KEY DEFAULT true CHECK (is_only),
   system text NOT NULL
 );

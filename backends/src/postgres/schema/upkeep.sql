@@ -10,7 +10,7 @@ DECLARE
   v_made_at CONSTANT timestamptz := (SELECT min(v.made_at) FROM "pawl".schema_version v);
   v_epoch "pawl".epochs;
 BEGIN
-  UPDATE "pawl".epochs e SET mark = '0', history = 'dropped'
+  UPDATE "pawl".epochs e SET canary = '0', history = 'dropped'
   WHERE p_made_us <> "pawl".microseconds(v_made_at) AND e.number = 1;
   v_epoch := "pawl".enter_epoch(0);
   IF v_epoch.allowed_ms < p_max_ttl_ms THEN
@@ -74,9 +74,9 @@ BEGIN
     SELECT a.ctid FROM "pawl".abandoned a WHERE a.keep_until <= v_now LIMIT p_most FOR UPDATE SKIP LOCKED));
   GET DIAGNOSTICS v_rows = ROW_COUNT;
   v_deleted := greatest(v_deleted, v_rows);
-  -- An expired pulse shows when its holders were lost, so it outlasts the longest lock delay.
-  DELETE FROM "pawl".pulses WHERE ctid = ANY (ARRAY(
-    SELECT p.ctid FROM "pawl".pulses p WHERE p.expires_at <= v_now - interval '15 minutes' LIMIT p_most FOR UPDATE SKIP LOCKED));
+  -- An expired heartbeat shows when its holders were lost, so it outlasts the longest lock delay.
+  DELETE FROM "pawl".heartbeats WHERE ctid = ANY (ARRAY(
+    SELECT p.ctid FROM "pawl".heartbeats p WHERE p.expires_at <= v_now - interval '15 minutes' LIMIT p_most FOR UPDATE SKIP LOCKED));
   GET DIAGNOSTICS v_rows = ROW_COUNT;
   v_deleted := greatest(v_deleted, v_rows);
   -- An expired shared hold shows when its holder was lost, so it is kept as long as its key's row.
@@ -89,7 +89,7 @@ BEGIN
   DELETE FROM "pawl".locks WHERE ctid = ANY (ARRAY(
     SELECT l.ctid FROM "pawl".locks l
     WHERE l.used_on < v_today - 1 AND l.token < "pawl".microseconds(v_now) / 1000
-      AND (l.hold IS NULL OR "pawl".ends_at(l.expires_at, l.pulse) <= v_now - interval '1 day')
+      AND (l.hold IS NULL OR "pawl".ends_at(l.expires_at, l.heartbeat) <= v_now - interval '1 day')
       AND NOT EXISTS (SELECT FROM "pawl".sharers s WHERE s.lock_id = l.id)
       AND NOT EXISTS (SELECT FROM "pawl".waiters w WHERE w.lock_id = l.id)
     LIMIT p_most FOR UPDATE SKIP LOCKED));
@@ -110,14 +110,14 @@ INSERT INTO "pawl".schema_version (version) VALUES (1) ON CONFLICT (version) DO 
 
 -- Nothing can have been lost before the first epoch, unless the tables were dropped: then a sidecar says so (pawl.was_used), or
 -- pg_locks still shows holds, and the epoch is one that has ended. It names the version's row, which is written before it.
-WITH mark AS (
-  INSERT INTO "pawl".marks (system) SELECT "pawl".system_id() WHERE NOT EXISTS (SELECT FROM "pawl".epochs) RETURNING xmin
+WITH canary AS (
+  INSERT INTO "pawl".canaries (system) SELECT "pawl".system_id() WHERE NOT EXISTS (SELECT FROM "pawl".epochs) RETURNING xmin
 ), was AS (
   SELECT current_setting('pawl.was_used', true) = 'true' OR EXISTS (
     SELECT FROM pg_locks l JOIN pg_database d ON d.oid = l.database
     WHERE l.locktype = 'advisory' AND l.objsubid = 2 AND l.classid = hashtext('"pawl"')::oid AND d.datname = current_database()
   ) AS dropped
 )
-INSERT INTO "pawl".epochs (mark, number, history, quiet_until)
-SELECT CASE WHEN was.dropped THEN '0' ELSE mark.xmin END, 1, CASE WHEN was.dropped THEN 'dropped' ELSE "pawl".history() END, 'epoch'
-FROM mark, was;
+INSERT INTO "pawl".epochs (canary, number, history, quiet_until)
+SELECT CASE WHEN was.dropped THEN '0' ELSE canary.xmin END, 1, CASE WHEN was.dropped THEN 'dropped' ELSE "pawl".history() END, 'epoch'
+FROM canary, was;

@@ -4,7 +4,7 @@ use std::{cell::RefCell, time::Duration};
 
 use super::{
     Claim, Done, NoRoom, Record,
-    pulse::{PulseId, Pulses, Sighting},
+    heartbeat::{HeartbeatId, Heartbeats, Sighting},
 };
 use crate::{
     BackendToken, FencingToken, HoldId, Instant,
@@ -30,8 +30,8 @@ pub struct View<'a> {
     pub wall: i64,
     /// Since when this process has seen each claim unchanged.
     pub seen: &'a Observations<HoldId, u64>,
-    /// The pulses that this process knows.
-    pub pulses: &'a Pulses,
+    /// The heartbeats that this process knows.
+    pub heartbeats: &'a Heartbeats,
     /// The highest token of deleted records.
     pub floor: u64,
     /// The pause between two writes of places that the server should have, however many wait. Half the time of a place passes
@@ -39,11 +39,11 @@ pub struct View<'a> {
     pub pace: Duration,
 }
 
-/// A question about a pulse that must be answered before a decision counts.
+/// A question about a heartbeat that must be answered before a decision counts.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Need {
     /// The heartbeat.
-    pub id: PulseId,
+    pub id: HeartbeatId,
     /// The ttl of the holds that refer to it.
     pub ttl: Duration,
     /// Whether it must be stopped, because it was silent for that ttl. Otherwise it must be read.
@@ -68,7 +68,7 @@ pub struct Draft<'a> {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Life {
     Until(Instant),
-    /// It expires at this instant. But its pulse must be stopped before the key is taken, because it could still beat.
+    /// It expires at this instant. But its heartbeat must be stopped before the key is taken, because it could still beat.
     Unstopped(Instant),
     Over(Instant),
 }
@@ -267,8 +267,8 @@ impl<'a> Draft<'a> {
         self.write(index);
 
         let claim = &mut self.record.claims[index];
-        if claim.pulse.is_none() {
-            claim.pulse = self.view.pulses.anchor(claim.ttl, self.view.now);
+        if claim.heartbeat.is_none() {
+            claim.heartbeat = self.view.heartbeats.anchor(claim.ttl, self.view.now);
         }
         Ok(Renewed::Extended {
             wanted: self.wanted(request.mode).map(|(_, wanted)| wanted),
@@ -295,7 +295,7 @@ impl<'a> Draft<'a> {
         let (until, revision) = (self.after(rest), self.record.revision);
         let claim = &mut self.record.claims[index];
         (claim.rests_until_ms, claim.ttl, claim.revision) = (Some(until), rest, revision);
-        (claim.pulse, claim.is_given, claim.may_idle) = (None, false, false);
+        (claim.heartbeat, claim.is_given, claim.may_idle) = (None, false, false);
         self.is_changed = true;
         true
     }
@@ -368,7 +368,7 @@ impl<'a> Draft<'a> {
         self.is_changed = true;
     }
 
-    /// Removes the expired claims, also those of processes whose pulse is silent.
+    /// Removes the expired claims, also those of processes whose heartbeat is silent.
     pub fn end_silent(&mut self) {
         for claim in &self.record.claims {
             self.blocks_until(claim);
@@ -437,9 +437,9 @@ impl<'a> Draft<'a> {
         claim.revision = self.record.revision;
         claim.is_given = false;
         // Only beats that are sent from now on show that it expired.
-        claim.pulse = claim
-            .pulse
-            .and_then(|anchor| self.view.pulses.again(anchor, claim.ttl));
+        claim.heartbeat = claim
+            .heartbeat
+            .and_then(|anchor| self.view.heartbeats.again(anchor, claim.ttl));
         self.written.push(claim.id);
         self.is_changed = true;
     }
@@ -484,7 +484,7 @@ impl<'a> Draft<'a> {
         matches!(self.life(claim), Life::Until(_))
     }
 
-    /// When a claim that is in the way ends. Its pulse must be stopped if only that keeps it in the way.
+    /// When a claim that is in the way ends. Its heartbeat must be stopped if only that keeps it in the way.
     fn blocks_until(&self, claim: &Claim) -> Option<Instant> {
         match self.life(claim) {
             Life::Until(end) => Some(end),
@@ -497,7 +497,9 @@ impl<'a> Draft<'a> {
     }
 
     fn life(&self, claim: &Claim) -> Life {
-        let View { now, pulses, .. } = self.view;
+        let View {
+            now, heartbeats, ..
+        } = self.view;
         let seen = self.view.seen.unchanged_since(&claim.id, &claim.revision);
         let seen = seen.unwrap_or(now);
         let own = seen.saturating_add(claim.lasts());
@@ -513,13 +515,13 @@ impl<'a> Draft<'a> {
             let end = now.saturating_add(Duration::from_millis(left));
             return by(own.min(end.saturating_sub(self.age(until))));
         }
-        let Some(anchor) = claim.pulse else {
+        let Some(anchor) = claim.heartbeat else {
             return by(own);
         };
-        if pulses.is_old(anchor.id, now) {
+        if heartbeats.is_old(anchor.id, now) {
             self.need(claim, false);
         }
-        match pulses.state(anchor.id) {
+        match heartbeats.state(anchor.id) {
             Sighting::Unknown => Life::Until(own.max(now.saturating_add(claim.lasts()))),
             // The claim was written before a beat that expired, so it expired too.
             Sighting::Stopped { beats, ttl, at }
@@ -538,7 +540,7 @@ impl<'a> Draft<'a> {
 
     /// Records that the heartbeat of a claim must be read, or stopped.
     fn need(&self, claim: &Claim, must_stop: bool) {
-        let Some(anchor) = claim.pulse else {
+        let Some(anchor) = claim.heartbeat else {
             return;
         };
 

@@ -17,8 +17,8 @@ pub(super) fn is_overdue(record: &Record, view: View<'_>, request: &Attempt) -> 
             return until_ms <= view.wall;
         }
         let beat_ms = claim
-            .pulse
-            .and_then(|anchor| view.pulses.beat_ms(anchor.id));
+            .heartbeat
+            .and_then(|anchor| view.heartbeats.beat_ms(anchor.id));
         let silent_ms = view
             .wall
             .saturating_sub(claim.since_ms.max(beat_ms.unwrap_or(0)));

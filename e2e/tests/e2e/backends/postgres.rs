@@ -2,10 +2,10 @@
 //! the fault table of the tests.
 
 mod cluster;
+mod heartbeats;
 mod helpers;
 mod holds;
 mod limits;
-mod pulses;
 mod recovery;
 mod sessions;
 mod setup;

@@ -15,7 +15,7 @@ impl BucketStore {
         self.must_be_safe().await?;
         let message = "the objects of unused keys stay in the bucket, because the sidecar may not delete them, or because the \
                        server does not compare versions at a deletion or after one: use a bounded set of keys, and let a lifecycle \
-                       rule expire the objects pulse.* after a day";
+                       rule expire the objects heartbeat.* after a day";
         let finding = Finding {
             reason: reasons::SWEEP_FORBIDDEN,
             is_fatal: false,

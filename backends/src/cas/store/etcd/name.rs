@@ -1,21 +1,21 @@
-//! The keys in etcd: `pawl/lock/<scope>|<key>`, `pawl/fence/<scope>|<key>` and `pawl/pulse/<scope>|<number>`.
+//! The keys in etcd: `pawl/lock/<scope>|<key>`, `pawl/fence/<scope>|<key>` and `pawl/heartbeat/<scope>|<number>`.
 
 use pawl_lock::Key;
 
 use super::Name;
 use crate::Scope;
 
-/// The first part of the keys, in the order in which they are listed.
-const KINDS: [&str; 3] = ["pawl/fence/", "pawl/lock/", "pawl/pulse/"];
+/// The prefixes of the keys, sorted as etcd lists them: pagination relies on this order.
+const KINDS: [&str; 3] = ["pawl/fence/", "pawl/heartbeat/", "pawl/lock/"];
 const SWEEP: &str = "pawl/sweep/";
 
 /// The key of a record.
 pub(super) fn stored(scope: &Scope, name: &Name) -> Vec<u8> {
-    let [fence, lock, pulse] = KINDS;
+    let [fence, heartbeat, lock] = KINDS;
     let stored = match name {
         Name::Fence(key) => format!("{fence}{}", scope.name(key)),
         Name::Lock(key) => format!("{lock}{}", scope.name(key)),
-        Name::Pulse(id) => format!("{pulse}{scope}|{id}"),
+        Name::Heartbeat(id) => format!("{heartbeat}{scope}|{id}"),
         Name::Floor => format!("pawl/base/{scope}|"),
         Name::Sweep => format!("{SWEEP}{scope}"),
     };
@@ -29,14 +29,14 @@ pub(super) fn parse(scope: &Scope, stored: &[u8]) -> Option<Name> {
         let rest = stored.strip_prefix(kind)?.strip_prefix(scope.as_str())?;
         rest.strip_prefix('|')
     };
-    let [fence, lock, pulse] = KINDS;
+    let [fence, heartbeat, lock] = KINDS;
     if let Some(key) = part(fence) {
         return Key::try_new(key).ok().map(Name::Fence);
     }
     if let Some(key) = part(lock) {
         return Key::try_new(key).ok().map(Name::Lock);
     }
-    part(pulse)?.parse().ok().map(Name::Pulse)
+    part(heartbeat)?.parse().ok().map(Name::Heartbeat)
 }
 
 /// The first key, and the end, of all keys with this prefix.
@@ -71,7 +71,11 @@ mod tests {
     fn a_list_goes_through_all_records_of_a_scope() {
         let scope = Scope::with_prefix("s").unwrap();
         let key = Key::try_new("a|b/c").unwrap();
-        let names = [Name::Fence(key.clone()), Name::Lock(key), Name::Pulse(0x1f)];
+        let names = [
+            Name::Fence(key.clone()),
+            Name::Lock(key),
+            Name::Heartbeat(0x1f),
+        ];
         let mut last = None;
         for (index, name) in names.iter().enumerate() {
             let stored = stored(&scope, name);

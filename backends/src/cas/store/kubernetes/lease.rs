@@ -5,7 +5,7 @@ use k8s_openapi::{
 };
 use pawl_lock::{
     PolicyName,
-    record::{Record, Version, pulse::PulseId},
+    record::{Record, Version, heartbeat::HeartbeatId},
 };
 use serde_json::{Value, json};
 
@@ -62,8 +62,8 @@ impl Leases {
             "app.kubernetes.io/managed-by": "pawl-sidecar",
         });
         let claims = put.lock.iter().flat_map(|lock| &lock.claims);
-        for pulse in claims.filter_map(|claim| claim.pulse) {
-            metadata["labels"][pulse_label(pulse.id)] = "".into();
+        for heartbeat in claims.filter_map(|claim| claim.heartbeat) {
+            metadata["labels"][heartbeat_label(heartbeat.id)] = "".into();
         }
         let mut spec = put.lock.and_then(holder).unwrap_or_else(|| json!({}));
         spec["renewTime"] = time(wall);
@@ -71,9 +71,9 @@ impl Leases {
     }
 }
 
-/// The label of the Leases with a hold that this pulse extends.
-pub(super) fn pulse_label(id: PulseId) -> String {
-    format!("pulse.pawl.dev/{id}")
+/// The label of the Leases with a hold that this heartbeat extends.
+pub(super) fn heartbeat_label(id: HeartbeatId) -> String {
+    format!("heartbeat.pawl.dev/{id}")
 }
 
 /// The record in a Lease. That of another program has an empty value, which is refused when it is parsed.

@@ -15,10 +15,10 @@ use futures::{
 };
 use k8s_openapi::api::coordination::v1::Lease;
 use kube::api::WatchEvent;
-use pawl_lock::{BackendError, Instant, backend::Category, record::pulse::PulseId};
+use pawl_lock::{BackendError, Instant, backend::Category, record::heartbeat::HeartbeatId};
 use tokio::time::sleep;
 
-use super::{KubernetesStore, errors, lease::pulse_label};
+use super::{KubernetesStore, errors, lease::heartbeat_label};
 use crate::cas::{
     store::{Name, Store as _, Watch, Watcher},
     watches,
@@ -148,18 +148,18 @@ impl KubernetesStore {
         }
     }
 
-    /// Lists the records that the pulses of this process extend, so often that no renewal has to read its own. Does not end.
+    /// Lists the records that the heartbeats of this process extend, so often that no renewal has to read its own. Does not end.
     async fn keep_reading_holds(&self, watcher: &impl Watcher) {
-        let mut due: HashMap<PulseId, Instant> = HashMap::new();
+        let mut due: HashMap<HeartbeatId, Instant> = HashMap::new();
         loop {
             let now = self.config.clock.now();
             due.retain(|_, due| *due > now);
-            let mut pulses = watcher.own_pulses(now);
-            pulses.retain(|(id, _)| !due.contains_key(id));
-            for (id, ttl) in pulses {
+            let mut heartbeats = watcher.own_heartbeats(now);
+            heartbeats.retain(|(id, _)| !due.contains_key(id));
+            for (id, ttl) in heartbeats {
                 due.insert(id, now.saturating_add(ttl / 5 * 2));
                 // After an error the renewals read their records.
-                let query = format!("labelSelector={}", pulse_label(id));
+                let query = format!("labelSelector={}", heartbeat_label(id));
                 drop(self.report_all(watcher, &query).await);
             }
             sleep(Duration::from_millis(250)).await;

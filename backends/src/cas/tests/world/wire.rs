@@ -82,7 +82,7 @@ impl Store for Wire {
         if let Some(stored) = &mut stored {
             match world.flaw {
                 Flaw::CountsFromBefore => stored.age = millis(400),
-                Flaw::StopsEarly if matches!(name, Name::Pulse(_)) => stored.age = millis(900),
+                Flaw::StopsEarly if matches!(name, Name::Heartbeat(_)) => stored.age = millis(900),
                 Flaw::TrustsWallClocks => {
                     let json: Value = serde_json::from_slice(&stored.value).unwrap();
                     let written = json["writtenMs"].as_i64().unwrap_or_default();

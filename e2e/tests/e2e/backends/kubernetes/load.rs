@@ -26,7 +26,7 @@ fn sum(counts: &BTreeMap<String, u32>, methods: &[&str]) -> u32 {
 }
 
 /// An idle sidecar checks its server. A holder beats three times a ttl and reads its record every second time. A waiter writes its place,
-/// and reads the record and the pulse.
+/// and reads the record and the heartbeat.
 #[tokio::test]
 async fn requests_are_few() {
     let server = shared();

@@ -193,7 +193,7 @@ impl Restore {
             Self::DataOnly => {
                 server.sql(
                     "TRUNCATE pawl.schema_version, pawl.locks, pawl.sharers, pawl.waiters, pawl.abandoned, pawl.fences, \
-                     pawl.pulses, pawl.epochs, pawl.marks",
+                     pawl.heartbeats, pawl.epochs, pawl.canaries",
                 );
                 restore("postgres", &["--data-only"]);
             }

@@ -267,7 +267,14 @@ async fn cleanup_deletes_only_expired_rows() {
             .parse()
             .unwrap()
     };
-    let tables = ["locks", "waiters", "abandoned", "pulses", "fences", "runs"];
+    let tables = [
+        "locks",
+        "waiters",
+        "abandoned",
+        "heartbeats",
+        "fences",
+        "runs",
+    ];
     let fresh = tables.map(count);
     assert_eq!(server.sql("SELECT pawl.purge(100)"), ["0"]);
     assert_eq!(tables.map(count), fresh, "all of it is in use");
@@ -276,7 +283,7 @@ async fn cleanup_deletes_only_expired_rows() {
     for sql in [
         "UPDATE pawl.locks SET used_on = used_on - 2",
         "UPDATE pawl.abandoned SET keep_until = clock_timestamp()",
-        "INSERT INTO pawl.pulses SELECT n, 1, clock_timestamp() - interval '1 hour' FROM generate_series(1, 25) n",
+        "INSERT INTO pawl.heartbeats SELECT n, 1, clock_timestamp() - interval '1 hour' FROM generate_series(1, 25) n",
         "INSERT INTO pawl.locks (id, scope, key, used_on) SELECT n, 'old', n, '2020-01-01' FROM generate_series(1, 25) n",
         "INSERT INTO pawl.fences (scope, key, highest, used_on) SELECT 'old', n, 1, '2020-01-01' FROM generate_series(1, 25) n",
         "INSERT INTO pawl.runs SELECT 'old', n, 1, '2020-01-01', now() + (n - 24) * interval '1 hour' FROM generate_series(1, 25) n",

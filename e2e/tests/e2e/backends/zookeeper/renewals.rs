@@ -34,7 +34,7 @@ async fn renewals_cost_one_write_for_all_holds() {
             ..attempt()
         };
         let granted = a.take(&hold).await;
-        // The first renewal attaches the hold to the pulse.
+        // The first renewal attaches the hold to the heartbeat.
         a.renewed(&hold, &granted).await;
         holds.push((hold, granted));
     }

@@ -81,9 +81,9 @@ async fn an_outcome_that_was_lost_is_read_back() {
     }
 }
 
-/// A pulse lives as long as its sidecar. A hold that the sidecar does not renew ends nevertheless, and the others last.
+/// A heartbeat lives as long as its sidecar. A hold that the sidecar does not renew ends nevertheless, and the others last.
 #[tokio::test]
-async fn a_hold_that_is_not_renewed_ends_although_its_pulse_lives() {
+async fn a_hold_that_is_not_renewed_ends_although_its_heartbeat_lives() {
     let scope = scope();
     let (a, b) = (
         Sidecar::at(shared().port(), &scope),

@@ -15,8 +15,8 @@ const TTL: Duration = Duration::from_secs(5);
 
 type Hold = (Attempt, Granted);
 
-/// Acquires keys, and renews them once, which puts them on a pulse.
-async fn on_a_pulse(sidecar: &Sidecar, keys: impl Iterator<Item = String>) -> Vec<Hold> {
+/// Acquires keys, and renews them once, which puts them on a heartbeat.
+async fn on_a_heartbeat(sidecar: &Sidecar, keys: impl Iterator<Item = String>) -> Vec<Hold> {
     let held = keys.map(async |key| {
         let hold = Attempt {
             ttl: ttl(TTL),
@@ -59,7 +59,7 @@ async fn renewals_write_no_row_of_a_hold_and_end_with_their_sidecar() {
     for mode in MODES {
         let server = PostgresServer::start(PostgresOptions::default());
         let [a, b] = [(); 2].map(|()| Sidecar::at(&server, mode));
-        let held = on_a_pulse(&a, keys(300)).await;
+        let held = on_a_heartbeat(&a, keys(300)).await;
         let versions = "SELECT xmin FROM pawl.locks ORDER BY id";
         let before = server.sql(versions);
         renew_for(&a, &held, TTL + TTL / 4).await;
@@ -82,19 +82,19 @@ async fn renewals_write_no_row_of_a_hold_and_end_with_their_sidecar() {
 }
 
 #[tokio::test]
-async fn a_pulse_whose_row_stays_locked_costs_no_hold() {
+async fn a_heartbeat_whose_row_stays_locked_costs_no_hold() {
     let server = Arc::new(PostgresServer::start(PostgresOptions::default()));
     let [a, b] = [(); 2].map(|()| Sidecar::at(&server, PostgresMode::Row));
-    let held = on_a_pulse(&a, keys(20)).await;
+    let held = on_a_heartbeat(&a, keys(20)).await;
     let locker = Arc::clone(&server);
-    let locked = "BEGIN; SELECT FROM pawl.pulses FOR UPDATE; SELECT pg_sleep(6); COMMIT";
+    let locked = "BEGIN; SELECT FROM pawl.heartbeats FOR UPDATE; SELECT pg_sleep(6); COMMIT";
     let locker = thread::spawn(move || locker.sql(locked));
     while !locker.is_finished() {
         renew_for(&a, &held, TTL / 8).await;
         assert!(b.is_busy(&attempt("k3")).await);
     }
-    let pulses = "SELECT count(*) > 1 FROM pawl.pulses";
-    assert_eq!(server.sql(pulses), ["t"], "no beat met the locked row");
+    let heartbeats = "SELECT count(*) > 1 FROM pawl.heartbeats";
+    assert_eq!(server.sql(heartbeats), ["t"], "no beat met the locked row");
 }
 
 /// The slot gives up a hold without a release if its deadline passes, for example because its row was locked.
@@ -102,7 +102,7 @@ async fn a_pulse_whose_row_stays_locked_costs_no_hold() {
 async fn a_hold_that_is_not_renewed_ends_although_others_are() {
     let server = PostgresServer::start(PostgresOptions::default());
     let [a, b] = [(); 2].map(|()| Sidecar::at(&server, PostgresMode::Advisory));
-    let held = on_a_pulse(&a, keys(3)).await;
+    let held = on_a_heartbeat(&a, keys(3)).await;
     renew_for(&a, &held[1..], TTL * 2 + TTL / 4).await;
     take(&b.backend, &attempt("k0")).await;
     assert!(b.is_busy(&attempt("k1")).await);
@@ -128,11 +128,11 @@ async fn a_hold_that_is_gone_is_lost_at_its_next_renewal() {
         // As after a crash that lost the hold.
         (
             "lost",
-            "UPDATE pawl.locks SET hold = NULL, pulse = NULL WHERE key = 'lost'; DELETE FROM pawl.marks",
+            "UPDATE pawl.locks SET hold = NULL, heartbeat = NULL WHERE key = 'lost'; DELETE FROM pawl.canaries",
             true,
         ),
     ] {
-        let held = on_a_pulse(&a, [name.to_owned(), format!("{name}/other")].into_iter()).await;
+        let held = on_a_heartbeat(&a, [name.to_owned(), format!("{name}/other")].into_iter()).await;
         server.sql(change);
         if name == "taken" {
             b.take(&attempt(name)).await;
@@ -147,17 +147,17 @@ async fn a_hold_that_is_gone_is_lost_at_its_next_renewal() {
             others_stay,
             "{name}"
         );
-        // A hold that is left here would end the next pulse.
+        // A hold that is left here would end the next heartbeat.
         drop(pawl_lock::Backend::release(&*a.backend, &release(&held[1].0, held[1].1)).await);
     }
 }
 
 /// The renewal before a confirmed release reads the row, because a beat alone does not notice this change.
 #[tokio::test]
-async fn a_confirmation_does_not_rely_on_the_pulse() {
+async fn a_confirmation_does_not_rely_on_the_heartbeat() {
     let server = PostgresServer::start(PostgresOptions::default());
     let a = Sidecar::at(&server, PostgresMode::Row);
-    let held = on_a_pulse(&a, keys(1)).await;
+    let held = on_a_heartbeat(&a, keys(1)).await;
     server.sql("UPDATE pawl.locks SET hold = NULL");
     let mut confirming = renewal(&held[0].0, held[0].1);
     confirming.is_confirming = true;
@@ -169,11 +169,11 @@ const HOLD: &str = "00000000-0000-0000-0000-00000000000";
 
 fn renewal_sql(from: &str, to: u32) -> String {
     format!(
-        r#"SELECT pawl.renew_locks('s', '[{{"key":"k","hold":"{HOLD}1","shared":false,"ttl_ms":1,"owner":"me","pulse":{from},"next_pulse":{to}}}]', 1)::json -> 0 ->> 'pulse'"#
+        r#"SELECT pawl.renew_locks('s', '[{{"key":"k","hold":"{HOLD}1","shared":false,"ttl_ms":1,"owner":"me","heartbeat":{from},"next_heartbeat":{to}}}]', 1)::json -> 0 ->> 'heartbeat'"#
     )
 }
 
-/// A server with one hold, on the pulse 1.
+/// A server with one hold, on the heartbeat 1.
 fn with_a_hold() -> PostgresServer {
     let server = PostgresServer::start(PostgresOptions::default());
     server.sql(&schema_sql(&SchemaName::default()));
@@ -184,26 +184,26 @@ fn with_a_hold() -> PostgresServer {
 }
 
 #[test]
-fn a_late_renewal_moves_no_hold_to_an_earlier_pulse() {
+fn a_late_renewal_moves_no_hold_to_an_earlier_heartbeat() {
     let server = with_a_hold();
     assert_eq!(server.sql(&renewal_sql("1", 2)), ["2"]);
     assert_eq!(server.sql(&renewal_sql("null", 1)), ["2"]);
 }
 
-/// The beat is made in time, and committed after the pulse seems to have expired. Its sidecar relies on it.
+/// The beat is made in time, and committed after the heartbeat seems to have expired. Its sidecar relies on it.
 #[test]
-fn a_taker_waits_for_a_beat_in_flight_and_then_stops_the_pulse() {
+fn a_taker_waits_for_a_beat_in_flight_and_then_stops_the_heartbeat() {
     let server = with_a_hold();
     server.sql("UPDATE pawl.locks SET expires_at = clock_timestamp()");
-    let beat = "UPDATE pawl.pulses SET expires_at = clock_timestamp() + interval '1 s'; COMMIT; BEGIN; \
+    let beat = "UPDATE pawl.heartbeats SET expires_at = clock_timestamp() + interval '1 s'; COMMIT; BEGIN; \
                 SELECT pawl.beat(1, 3, 60000); SELECT pg_sleep(1.1);";
     let taken = during(&server, beat, &acquire_sql("k", 2, "NULL"));
     assert_eq!(taken, ["busy"]);
 
-    server.sql("UPDATE pawl.pulses SET expires_at = clock_timestamp()");
+    server.sql("UPDATE pawl.heartbeats SET expires_at = clock_timestamp()");
     assert_eq!(server.sql(&acquire_sql("k", 2, "NULL")), ["granted"]);
     // As if the server's clock was set back.
-    server.sql("UPDATE pawl.pulses SET expires_at = clock_timestamp() + interval '1 min'");
+    server.sql("UPDATE pawl.heartbeats SET expires_at = clock_timestamp() + interval '1 min'");
     assert_eq!(
         server.sql("SELECT pawl.beat(1, 4, 60000)::json -> 0"),
         ["4"]

@@ -1,4 +1,4 @@
-//! A model of the protocol of pulses (`pawl_lock::record::pulse`): one key that a holder has and a taker wants.
+//! A model of the protocol of heartbeats (`pawl_lock::record::heartbeat`): one key that a holder has and a taker wants.
 //!
 //! Each write may arrive at any later time, or never, and so may its answer. Time is counted in ticks. Both sides read the same
 //! clock, because the difference between clocks is the margin of `Deadline`, which the simulation of the backend has.
@@ -17,7 +17,7 @@ const TTL: u8 = 2;
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Flaw {
     None,
-    /// The key is taken although the pulse can still beat.
+    /// The key is taken although the heartbeat can still beat.
     TakesWithoutStopping,
     /// A hold that is written again keeps the number of beats of its first write.
     KeepsOldAnchor,
@@ -25,9 +25,9 @@ enum Flaw {
     CountsAnswers,
     /// A beat does not compare the version.
     BeatsAnyVersion,
-    /// A stopped pulse ends all of its holds at once, whenever they were written.
+    /// A stopped heartbeat ends all of its holds at once, whenever they were written.
     EndsAllAtOnce,
-    /// A pulse is stopped before its ttl has passed.
+    /// A heartbeat is stopped before its ttl has passed.
     StopsEarly,
     /// A missing heartbeat counts as stopped, without a placeholder that must stay silent first.
     TrustsMissingHeartbeat,
@@ -37,7 +37,7 @@ enum Flaw {
 struct State {
     time: u8,
     key: Key,
-    pulse: Pulse,
+    heartbeat: Heartbeat,
     wire: BTreeSet<Message>,
     holder: Holder,
     taker: Taker,
@@ -49,12 +49,12 @@ struct State {
 struct Key {
     version: u8,
     is_taken: bool,
-    /// How many beats the holder had sent when it wrote the hold; `None` if the hold refers to no pulse.
+    /// How many beats the holder had sent when it wrote the hold; `None` if the hold refers to no heartbeat.
     beats: Option<u8>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
-struct Pulse {
+struct Heartbeat {
     version: u8,
     beats: u8,
     is_stopped: bool,
@@ -103,10 +103,10 @@ enum Message {
 struct Holder {
     /// It relies on its hold before this time.
     until: u8,
-    /// Whether its pulse extends the hold.
+    /// Whether its heartbeat extends the hold.
     is_extended: bool,
     key: u8,
-    pulse: u8,
+    heartbeat: u8,
     sent: u8,
     answered: u8,
     /// How often it may still write the hold itself.
@@ -115,10 +115,10 @@ struct Holder {
 
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 struct Taker {
-    /// The key and the pulse as they were last seen, and since when.
+    /// The key and the heartbeat as they were last seen, and since when.
     key: Option<(Key, u8)>,
-    pulse: Option<(Pulse, u8)>,
-    /// The beats of the pulse when it was stopped.
+    heartbeat: Option<(Heartbeat, u8)>,
+    /// The beats of the heartbeat when it was stopped.
     stopped: Option<u8>,
     until: Option<u8>,
 }
@@ -130,20 +130,20 @@ enum Action {
     Renew,
     Beat,
     LookAtKey,
-    LookAtPulse,
+    LookAtHeartbeat,
     Stop,
     Take,
     Delete,
 }
 
-struct Pulses {
+struct Heartbeats {
     flaw: Flaw,
     end: u8,
     renewals: u8,
     has_deletion: bool,
 }
 
-impl Model for Pulses {
+impl Model for Heartbeats {
     type State = State;
     type Action = Action;
 
@@ -155,7 +155,7 @@ impl Model for Pulses {
                 is_taken: false,
                 beats: None,
             },
-            pulse: Pulse {
+            heartbeat: Heartbeat {
                 version: 1,
                 beats: 1,
                 is_stopped: false,
@@ -167,14 +167,14 @@ impl Model for Pulses {
                 until: TTL,
                 is_extended: false,
                 key: 1,
-                pulse: 1,
+                heartbeat: 1,
                 sent: 1,
                 answered: 1,
                 renewals: self.renewals,
             },
             taker: Taker {
                 key: None,
-                pulse: None,
+                heartbeat: None,
                 stopped: None,
                 until: None,
             },
@@ -212,13 +212,14 @@ impl Model for Pulses {
         if taker.key.map(|(key, _)| key.version) != Some(state.key.version) {
             actions.push(Action::LookAtKey);
         }
-        if taker.pulse.map(|(pulse, _)| pulse.version) != Some(state.pulse.version) {
-            actions.push(Action::LookAtPulse);
+        if taker.heartbeat.map(|(heartbeat, _)| heartbeat.version) != Some(state.heartbeat.version)
+        {
+            actions.push(Action::LookAtHeartbeat);
         }
         let ttl = TTL - u8::from(self.flaw == Flaw::StopsEarly);
         let is_silent = taker
-            .pulse
-            .is_some_and(|(pulse, since)| !pulse.is_stopped && *time >= since + ttl);
+            .heartbeat
+            .is_some_and(|(heartbeat, since)| !heartbeat.is_stopped && *time >= since + ttl);
         if is_silent && !is_sent(|message| matches!(message, Message::Stop { .. })) {
             actions.push(Action::Stop);
         }
@@ -249,27 +250,27 @@ impl Model for Pulses {
             Action::Beat => {
                 state.holder.sent += 1;
                 state.wire.insert(Message::Beat {
-                    version: state.holder.pulse,
+                    version: state.holder.heartbeat,
                     beats: state.holder.sent,
                     at: time,
                 });
             }
             Action::LookAtKey => state.taker.key = Some((state.key, time)),
-            Action::LookAtPulse if state.pulse.is_missing => {
+            Action::LookAtHeartbeat if state.heartbeat.is_missing => {
                 if self.flaw == Flaw::TrustsMissingHeartbeat {
                     state.taker.stopped = Some(0);
                 } else {
                     state.wire.insert(Message::Placeholder);
                 }
             }
-            Action::LookAtPulse => {
-                state.taker.pulse = Some((state.pulse, time));
-                if state.pulse.is_stopped {
-                    state.taker.stopped = Some(state.pulse.beats);
+            Action::LookAtHeartbeat => {
+                state.taker.heartbeat = Some((state.heartbeat, time));
+                if state.heartbeat.is_stopped {
+                    state.taker.stopped = Some(state.heartbeat.beats);
                 }
             }
             Action::Stop => {
-                let version = state.taker.pulse?.0.version;
+                let version = state.taker.heartbeat?.0.version;
                 state.wire.insert(Message::Stop { version });
             }
             Action::Take => {
@@ -278,8 +279,8 @@ impl Model for Pulses {
             }
             Action::Delete => {
                 state.may_delete = false;
-                state.pulse = Pulse {
-                    version: state.pulse.version + 1,
+                state.heartbeat = Heartbeat {
+                    version: state.heartbeat.version + 1,
                     beats: 0,
                     is_stopped: false,
                     is_missing: true,
@@ -303,7 +304,7 @@ impl Model for Pulses {
             Property::sometimes("the key is taken over", |_, state: &State| {
                 state.taker.until.is_some()
             }),
-            Property::sometimes("a pulse extends a hold", |_, state: &State| {
+            Property::sometimes("a heartbeat extends a hold", |_, state: &State| {
                 let holder = &state.holder;
                 holder.until > TTL && holder.is_extended && holder.answered > 1
             }),
@@ -311,7 +312,7 @@ impl Model for Pulses {
     }
 }
 
-impl Pulses {
+impl Heartbeats {
     /// Whether the taker may take the key, by what it has seen.
     fn is_over(&self, taker: &Taker, time: u8) -> bool {
         let Some((key, since)) = taker.key else {
@@ -323,7 +324,7 @@ impl Pulses {
             None => is_own_over,
             Some(_) if self.flaw == Flaw::TakesWithoutStopping => {
                 let is_silent = |(_, since)| time >= since + TTL;
-                is_own_over && taker.pulse.is_some_and(is_silent)
+                is_own_over && taker.heartbeat.is_some_and(is_silent)
             }
             Some(sent) => taker.stopped.is_some_and(|beats| {
                 beats > sent || is_own_over || self.flaw == Flaw::EndsAllAtOnce
@@ -335,7 +336,7 @@ impl Pulses {
         let time = state.time;
         let State {
             key,
-            pulse,
+            heartbeat,
             wire,
             holder,
             taker,
@@ -355,30 +356,32 @@ impl Pulses {
                 });
             }
             Message::Beat { version, beats, at }
-                if pulse.version == version || self.flaw == Flaw::BeatsAnyVersion =>
+                if heartbeat.version == version || self.flaw == Flaw::BeatsAnyVersion =>
             {
-                *pulse = Pulse {
-                    version: pulse.version + 1,
+                *heartbeat = Heartbeat {
+                    version: heartbeat.version + 1,
                     beats,
                     is_stopped: false,
                     is_missing: false,
                 };
                 wire.insert(Message::Beaten {
-                    version: pulse.version,
+                    version: heartbeat.version,
                     at,
                 });
             }
-            Message::Stop { version } if pulse.version == version => {
-                *pulse = Pulse {
+            Message::Stop { version } if heartbeat.version == version => {
+                *heartbeat = Heartbeat {
                     version: version + 1,
                     is_stopped: true,
-                    ..*pulse
+                    ..*heartbeat
                 };
-                wire.insert(Message::Stopped { beats: pulse.beats });
+                wire.insert(Message::Stopped {
+                    beats: heartbeat.beats,
+                });
             }
-            Message::Placeholder if pulse.is_missing => {
-                pulse.version += 1;
-                pulse.is_missing = false;
+            Message::Placeholder if heartbeat.is_missing => {
+                heartbeat.version += 1;
+                heartbeat.is_missing = false;
             }
             Message::Take { version, at } if key.version == version => {
                 *key = Key {
@@ -390,8 +393,8 @@ impl Pulses {
             }
             // After a conflict the current version is known.
             Message::Renew { .. } if !key.is_taken => holder.key = key.version,
-            Message::Beat { .. } if !pulse.is_stopped && pulse.beats > 0 => {
-                holder.pulse = pulse.version;
+            Message::Beat { .. } if !heartbeat.is_stopped && heartbeat.beats > 0 => {
+                holder.heartbeat = heartbeat.version;
             }
             // A lost hold stays lost.
             Message::Renewed {
@@ -404,7 +407,7 @@ impl Pulses {
                 holder.until = holder.until.max(at + TTL);
             }
             Message::Beaten { version, at } if time < holder.until => {
-                holder.pulse = holder.pulse.max(version);
+                holder.heartbeat = holder.heartbeat.max(version);
                 holder.answered += 1;
                 if holder.is_extended {
                     holder.until = holder.until.max(at + TTL);
@@ -419,7 +422,7 @@ impl Pulses {
 
 fn is_safe(end: u8, has_deletion: bool) {
     let flaw = Flaw::None;
-    let model = Pulses {
+    let model = Heartbeats {
         flaw,
         end,
         renewals: 1,
@@ -430,7 +433,7 @@ fn is_safe(end: u8, has_deletion: bool) {
 }
 
 fn is_found(flaw: Flaw, end: u8) {
-    let model = Pulses {
+    let model = Heartbeats {
         flaw,
         end,
         // Only a hold that is written twice can keep an old number.
@@ -443,22 +446,22 @@ fn is_found(flaw: Flaw, end: u8) {
 }
 
 #[test]
-fn a_hold_on_a_pulse_has_one_believer() {
+fn a_hold_on_a_heartbeat_has_one_believer() {
     is_safe(3, false);
 }
 
 #[test]
-fn a_key_that_is_taken_without_stopping_the_pulse_has_two() {
+fn a_key_that_is_taken_without_stopping_the_heartbeat_has_two() {
     is_found(Flaw::TakesWithoutStopping, 4);
 }
 
 #[test]
-fn a_stopped_pulse_that_ends_all_holds_at_once_makes_two() {
+fn a_stopped_heartbeat_that_ends_all_holds_at_once_makes_two() {
     is_found(Flaw::EndsAllAtOnce, 4);
 }
 
 #[test]
-fn a_pulse_that_is_stopped_early_makes_two() {
+fn a_heartbeat_that_is_stopped_early_makes_two() {
     is_found(Flaw::StopsEarly, 4);
 }
 
@@ -472,7 +475,7 @@ mod larger_bounds {
     use super::{Flaw, is_found, is_safe};
 
     #[test]
-    fn a_hold_on_a_pulse_has_one_believer_for_longer() {
+    fn a_hold_on_a_heartbeat_has_one_believer_for_longer() {
         is_safe(4, false);
     }
 

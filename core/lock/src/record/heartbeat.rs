@@ -1,12 +1,12 @@
-//! Pulses: the heartbeat of a process, one record for each ttl. Each beat extends all holds that refer to it, so that many
+//! Heartbeats: the heartbeat of a process, one record for each ttl. Each beat extends all holds that refer to it, so that many
 //! holds are renewed by one write.
 //!
-//! A process that wants to take such a hold from a silent one first writes that the pulse has stopped, comparing the version that it saw
+//! A process that wants to take such a hold from a silent one first writes that the heartbeat has stopped, comparing the version that it saw
 //! unchanged for the ttl. This succeeds only if no beat came in between, and no later beat can succeed. So neither side needs a
-//! transaction on two records. `core/lock/tests/model_pulse.rs` checks all orders of these messages.
+//! transaction on two records. `core/lock/tests/model_heartbeat.rs` checks all orders of these messages.
 //!
 //! A missing heartbeat record proves nothing about time: it may have been deleted right after a
-//! beat. Whoever misses it writes a [placeholder](Pulses::placeholder), which must then stay silent
+//! beat. Whoever misses it writes a [placeholder](Heartbeats::placeholder), which must then stay silent
 //! for the ttl like any other heartbeat. The owner's next beat fails, and it moves its holds to a
 //! new heartbeat.
 
@@ -17,22 +17,22 @@ use serde::{Deserialize, Serialize};
 use super::{FORMAT, Form, Version, form};
 use crate::Instant;
 
-/// The random number of a pulse, below 2^53. It is never used again.
-pub type PulseId = u64;
+/// The random number of a heartbeat, below 2^53. It is never used again.
+pub type HeartbeatId = u64;
 
-/// How long a pulse is remembered after its last use.
+/// How long a heartbeat is remembered after its last use.
 const MEMORY: Duration = Duration::from_hours(2);
 
-/// A claim's reference to the pulse of its process.
+/// A claim's reference to the heartbeat of its process.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Anchor {
-    /// The pulse.
-    pub id: PulseId,
+    /// The heartbeat.
+    pub id: HeartbeatId,
     /// How many beats its process had sent when it wrote the claim.
     pub beats: u64,
 }
 
-/// The record of a pulse.
+/// The record of a heartbeat.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Beat {
@@ -50,18 +50,18 @@ pub struct Beat {
     salt: u64,
 }
 
-/// A write of a pulse's record.
+/// A write of a heartbeat's record.
 #[derive(Debug)]
 pub struct Write {
-    /// The pulse.
-    pub id: PulseId,
+    /// The heartbeat.
+    pub id: HeartbeatId,
     /// The record.
     pub beat: Beat,
     /// The version that the server must still have; `None` if it must have none.
     pub version: Option<Version>,
 }
 
-/// A pulse as it was last seen.
+/// A heartbeat as it was last seen.
 #[derive(Clone, Copy, Debug)]
 pub enum Sighting {
     /// Nothing.
@@ -90,11 +90,11 @@ pub enum Sighting {
     },
 }
 
-/// The pulses that a process knows: its own and those of others.
+/// The heartbeats that a process knows: its own and those of others.
 #[derive(Default, Debug)]
-pub struct Pulses {
-    others: HashMap<PulseId, Other>,
-    own: Vec<OwnPulse>,
+pub struct Heartbeats {
+    others: HashMap<HeartbeatId, Other>,
+    own: Vec<OwnHeartbeat>,
 }
 
 #[derive(Debug)]
@@ -107,8 +107,8 @@ struct Other {
 }
 
 #[derive(Debug)]
-struct OwnPulse {
-    id: PulseId,
+struct OwnHeartbeat {
+    id: HeartbeatId,
     ttl: Duration,
     /// The numbers of the last beats that were sent and answered.
     sent: u64,
@@ -123,9 +123,9 @@ struct OwnPulse {
 
 impl Form for Beat {}
 
-impl Pulses {
-    /// The state of a pulse, as it was last seen.
-    pub fn state(&self, id: PulseId) -> Sighting {
+impl Heartbeats {
+    /// The state of a heartbeat, as it was last seen.
+    pub fn state(&self, id: HeartbeatId) -> Sighting {
         if let Some(own) = self.own.iter().find(|own| own.id == id) {
             return own
                 .until()
@@ -147,13 +147,13 @@ impl Pulses {
 
     /// When another process's heartbeat last beat, in milliseconds since 1970; `None` if it is
     /// unknown, stopped or a placeholder.
-    pub(super) fn beat_ms(&self, id: PulseId) -> Option<i64> {
+    pub(super) fn beat_ms(&self, id: HeartbeatId) -> Option<i64> {
         let beat = &self.others.get(&id)?.beat;
         (!beat.is_stopped && beat.beats > 0).then_some(beat.written_ms)
     }
 
-    /// Whether the pulse should be read (again).
-    pub fn is_old(&self, id: PulseId, now: Instant) -> bool {
+    /// Whether the heartbeat should be read (again).
+    pub fn is_old(&self, id: HeartbeatId, now: Instant) -> bool {
         let is_own = self.own.iter().any(|own| own.id == id);
         !is_own
             && self.others.get(&id).is_none_or(|known| {
@@ -161,8 +161,15 @@ impl Pulses {
             })
     }
 
-    /// Notes the record of another process's pulse as it was at `at`, and how it was read at `now`.
-    pub fn saw(&mut self, id: PulseId, beat: Beat, version: Version, at: Instant, now: Instant) {
+    /// Notes the record of another process's heartbeat as it was at `at`, and how it was read at `now`.
+    pub fn saw(
+        &mut self,
+        id: HeartbeatId,
+        beat: Beat,
+        version: Version,
+        at: Instant,
+        now: Instant,
+    ) {
         let same = self.others.get(&id).filter(|known| known.beat == beat);
         let since = same.map_or(at, |known| known.since);
         self.others
@@ -177,7 +184,7 @@ impl Pulses {
     }
 
     /// The write that stops the heartbeat of a silent process; `None` if it was never seen.
-    pub fn stop(&self, id: PulseId, wall: i64, random: u64) -> Option<Write> {
+    pub fn stop(&self, id: HeartbeatId, wall: i64, random: u64) -> Option<Write> {
         let known = self.others.get(&id)?;
         let beat = Beat {
             is_stopped: true,
@@ -191,7 +198,7 @@ impl Pulses {
 
     /// The write that replaces a missing heartbeat of holds with this ttl. It succeeds only if the
     /// record is really missing, which a read from a lagging replica cannot prove.
-    pub fn placeholder(id: PulseId, ttl: Duration, wall: i64, random: u64) -> Write {
+    pub fn placeholder(id: HeartbeatId, ttl: Duration, wall: i64, random: u64) -> Write {
         let beat = Beat {
             format: FORMAT,
             beats: 0,
@@ -229,16 +236,16 @@ impl Pulses {
         self.own.iter().find(|own| own.is_of(ttl))?.since
     }
 
-    /// The pulses of this process that extend holds at `now`, with their ttls.
-    pub fn beating(&self, now: Instant) -> Vec<(PulseId, Duration)> {
+    /// The heartbeats of this process that extend holds at `now`, with their ttls.
+    pub fn beating(&self, now: Instant) -> Vec<(HeartbeatId, Duration)> {
         let beating = self.own.iter().filter(|own| own.is_beating(now));
         beating.map(|own| (own.id, own.ttl)).collect()
     }
 
-    /// The next beat for holds with this ttl. `None` if the last one was too long ago: the holds that the pulse extended may be
-    /// lost, and must be written one by one. The next call begins a new pulse.
+    /// The next beat for holds with this ttl. `None` if the last one was too long ago: the holds that the heartbeat extended may be
+    /// lost, and must be written one by one. The next call begins a new heartbeat.
     pub fn beat(&mut self, ttl: Duration, now: Instant, wall: i64, random: u64) -> Option<Write> {
-        let is_known = |own: &OwnPulse| own.is_of(ttl);
+        let is_known = |own: &OwnHeartbeat| own.is_of(ttl);
         let index = self.own.iter().position(is_known).unwrap_or_else(|| {
             // Callers choose their ttls, and may never use one again.
             self.own.retain(|own| {
@@ -246,7 +253,7 @@ impl Pulses {
                     .or(own.since)
                     .is_none_or(|at| now.saturating_since(at) < MEMORY)
             });
-            self.own.push(OwnPulse {
+            self.own.push(OwnHeartbeat {
                 id: random >> 11,
                 ttl,
                 sent: 0,
@@ -287,7 +294,7 @@ impl Pulses {
         }
     }
 
-    /// Notes that the server had another record. Answers whether the pulse goes on: an earlier beat
+    /// Notes that the server had another record. Answers whether the heartbeat goes on: an earlier beat
     /// arrived whose answer was lost. Otherwise it was stopped or deleted, or the server has lost a
     /// beat that it had answered.
     pub fn was_refused(
@@ -314,7 +321,7 @@ impl Pulses {
     }
 }
 
-impl OwnPulse {
+impl OwnHeartbeat {
     /// Until when its last acknowledged beat extends holds.
     fn until(&self) -> Option<Instant> {
         self.since.map(|since| since.saturating_add(self.ttl))
