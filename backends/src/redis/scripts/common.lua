@@ -8,7 +8,7 @@ local MAX_DELAY = 600000
 local RESTING = '0'
 
 -- The fields of the head. `lost` is the hold that expired last.
-local token, reserved, has_more, exclusive, lost
+local token, has_more, exclusive, lost
 local is_changed
 
 local function refuse_format()
@@ -26,7 +26,7 @@ end
 
 local function load(head)
   local more, entry
-  token, reserved, more, entry = match(head or 'pawl1 0 0 -', '^pawl1 (%d+) (%d+) ([+-]) ?(.*)')
+  token, more, entry = match(head or 'pawl1 0 -', '^pawl1 (%d+) ([+-]) ?(.*)')
   if not token then refuse_format() end
   is_changed, has_more, exclusive, lost = false, more == '+', nil, entry ~= '' and parse(entry, HOLD)
   if lost and lost.mode == 'x' and lost.till > now then exclusive, lost = lost, nil end
@@ -42,7 +42,7 @@ local function save()
   end
   if not is_changed then return end
   local entry, ahead = exclusive or lost, token - now
-  local head = FORMAT .. ' ' .. token .. ' ' .. reserved .. (has_more and ' +' or ' -') .. (entry and ' ' .. entry.text or '')
+  local head = FORMAT .. ' ' .. token .. (has_more and ' +' or ' -') .. (entry and ' ' .. entry.text or '')
   call('SET', HEAD, head, 'PX', ahead > 0 and remember + ahead or remember)
   is_changed = false
 end

@@ -1,8 +1,8 @@
 -- The start of every script of a lock, but for the short cut of a release.
 -- KEYS: its head and its entries. ARGV[1]: how long the head is kept after its last use.
 --
--- HEAD     a string, "pawl1 TOKEN RESERVED MORE [ENTRY]". TOKEN is the last token. RESERVED is a number that scripts only copy, 0
---          so far. MORE is + if ENTRIES may exist, and - otherwise. ENTRY is the exclusive hold, or else the hold that expired
+-- HEAD     a string, "pawl1 TOKEN MORE [ENTRY]". TOKEN is the last token.
+--          MORE is + if ENTRIES may exist, and - otherwise. ENTRY is the exclusive hold, or else the hold that expired
 --          last; the next grant replaces it.
 -- ENTRIES  a sorted set of shared holds, places in the queue and tombstones. All scores are 0, so members are in the order of their
 --          bytes. An entry is two members: "<kind><time><id> ENTRY" to read a kind in order, and the same after "<id> " to find it.

@@ -3,7 +3,7 @@
 -- answer, or nil and the head.
 local function renew_free(request)
   local head = call('GET', HEAD)
-  local before, token, till, after, ttl = match(head or '', '^(pawl1 (%d+) %d+ %- )(%d+)( %d+ %- . )x (%d+)')
+  local before, token, till, after, ttl = match(head or '', '^(pawl1 (%d+) %- )(%d+)( %d+ %- . )x (%d+)')
   if not before or string.sub(head, #before + #till + #after + 1) ~= request or till + 0 <= now or token + 0 > now then
     return nil, head
   end

@@ -118,7 +118,7 @@ fn is_there(node: &RedisServer) -> bool {
 
 /// Makes a node remember a token of the free key.
 fn set_token(node: &RedisServer, token: u64) {
-    let _: String = node.run(&["SET", &name(), &format!("pawl1 {token} 0 -")]);
+    let _: String = node.run(&["SET", &name(), &format!("pawl1 {token} -")]);
 }
 
 async fn until(what: &str, mut is_so: impl FnMut() -> bool) {

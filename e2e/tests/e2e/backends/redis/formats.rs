@@ -58,8 +58,8 @@ async fn an_unknown_format_is_refused_and_never_rewritten() {
     };
     for command in [
         &["SET", HEAD, &newer][..],
-        &["SET", HEAD, "pawl2 7 0 -"],
-        &["SET", HEAD, "pawl1 7 0 - another field"],
+        &["SET", HEAD, "pawl2 7 -"],
+        &["SET", HEAD, "pawl1 7 - another field"],
         &["SET", HEAD, ""],
         &["HSET", HEAD, "token", "7"],
     ] {
@@ -81,20 +81,6 @@ async fn an_unknown_format_is_refused_and_never_rewritten() {
     let before = write(&["SET", FENCE, "pawl2 7"]);
     is_refused(&a.fence(&key(), FencingToken::MIN).await.unwrap_err());
     assert_eq!(contents(&server), before);
-}
-
-#[tokio::test]
-async fn the_reserved_field_of_a_head_is_kept() {
-    let server = server(&[]);
-    let a = backend(server.url());
-    let _: String = server.run(&["SET", HEAD, "pawl1 7 42 -"]);
-    for hold in [attempt(), shared()] {
-        let granted = take(&a, &hold).await;
-        renew(&a, &hold, granted).await;
-        a.release(&release(&hold, granted)).await.unwrap();
-        let head: String = server.run(&["GET", HEAD]);
-        assert_eq!(head, format!("pawl1 {} 42 -", granted.token));
-    }
 }
 
 /// The key may be granted to anybody after its head was deleted, so the entries that remain must never count again.
