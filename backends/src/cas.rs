@@ -26,13 +26,14 @@ use pawl_kit::clock::Clock;
 use pawl_lock::{
     Backend, BackendError, FencingToken, HoldId, Instant, Key, Ttl,
     backend::{
-        AbandonRequest, Abandoned, Acquired, Attempt, Category, Events, FenceVerdict, Finding,
-        Inspection, Mark, NewMark, Outcome, Profile, ReleaseRequest, Released, RenewRequest,
-        Renewed,
+        AbandonRequest, AbandonResponse, AcquireRequest, AcquireResponse, BackendProfile,
+        CallOutcome, ErrorCategory, EventHandler, FenceResult, Finding, KeyInspection, Mark,
+        NewMark, ReleaseRequest, ReleaseResponse, RenewRequest, RenewResponse,
     },
     record::{
-        Draft, Fence, Form as _, Need, NoRoom, Unreadable, Version,
-        heartbeat::{self, Heartbeats},
+        CapacityError, FenceRecord, HeartbeatQuery, RecordCodec as _, RecordParseError,
+        RecordUpdate, RecordVersion,
+        heartbeat::{self, HeartbeatTable},
     },
 };
 use tokio::{
@@ -42,7 +43,7 @@ use tokio::{
 
 use super::sink::EventSubscription;
 use cache::{Cache, Decided, Moment, Snapshot};
-use store::{Name, Put, Store, Stored, Written};
+use store::{ConditionalWrite, RecordName, Store, StoredRecord, WriteResult};
 
 mod cache;
 pub(super) mod floor;
@@ -66,7 +67,7 @@ const TIDY: Duration = Duration::from_millis(500);
 const TIDY_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A backend on a store of records.
-pub struct Recorded<S> {
+pub struct CasBackend<S> {
     store: S,
     cache: Cache,
     /// See [`Store::MAX_CALLS`].
@@ -79,7 +80,7 @@ pub struct Recorded<S> {
     first_mark: Once,
 }
 
-impl<S: Store> Recorded<S> {
+impl<S: Store> CasBackend<S> {
     /// A backend that has done nothing yet.
     pub(super) fn new(store: S, clock: Clock) -> Self {
         Self {
@@ -115,7 +116,7 @@ impl<S: Store> Recorded<S> {
     fn moment(&self, floor: u64) -> Moment {
         Moment {
             now: self.now(),
-            wall: self.store.wall(),
+            wall: self.store.wall_clock_ms(),
             floor,
             pace: self.store.pace(),
         }
@@ -127,9 +128,9 @@ impl<S: Store> Recorded<S> {
     async fn change<T>(
         &self,
         key: &Key,
-        mut act: impl FnMut(&mut Draft<'_>) -> Result<T, NoRoom>,
+        mut act: impl FnMut(&mut RecordUpdate<'_>) -> Result<T, CapacityError>,
     ) -> Result<(T, u64), BackendError> {
-        let name = Name::Lock(key.clone());
+        let name = RecordName::Lock(key.clone());
         let _turn = self.turn().await;
         // A record that is not known usually does not exist. The write finds out.
         let mut known = self.cache.latest(key);
@@ -143,7 +144,7 @@ impl<S: Store> Recorded<S> {
             let decided = self.cache.decide(key, known.as_ref(), moment, &mut act);
             let decided = decided.map_err(|why| {
                 let message = format!("the lock {key} cannot be written: {why}");
-                BackendError::refused(Category::Full, message).with_reason(RECORD_FULL)
+                BackendError::not_applied(ErrorCategory::Full, message).with_reason(RECORD_FULL)
             })?;
             match decided {
                 Decided::Needs(_) if looks == MAX_LOOKS => break,
@@ -160,9 +161,9 @@ impl<S: Store> Recorded<S> {
                     record,
                     is_grant,
                 } => {
-                    let put = Put {
+                    let put = ConditionalWrite {
                         name: &name,
-                        value: record.value(),
+                        value: record.encode(),
                         version: known.as_ref().map(|known| &known.version),
                         floor,
                         is_grant,
@@ -171,16 +172,16 @@ impl<S: Store> Recorded<S> {
                     // From now on the write may take effect, whatever is answered.
                     self.cache.invalidate(key);
                     match self.store.write(put).await? {
-                        Written::Done(version) => {
+                        WriteResult::Done(version) => {
                             let revision = record.revision;
                             let known = Some(Snapshot { record, version });
                             self.cache.saw(key, known, self.now(), moment.now);
                             return Ok((answer, revision));
                         }
-                        Written::Found(current) if tries == 0 => {
+                        WriteResult::Found(current) if tries == 0 => {
                             known = self.note(key, current, moment.now)?;
                         }
-                        Written::Found(_) | Written::Changed => {
+                        WriteResult::Found(_) | WriteResult::Changed => {
                             // Others write during the pause, so the answered record would cause another conflict.
                             sleep(self.pause(tries)).await;
                             known = self.read(key, &name).await?;
@@ -192,16 +193,16 @@ impl<S: Store> Recorded<S> {
         }
         let message = format!("too many sidecars write the lock {key} at once");
         Err(BackendError::new(
-            Category::Unavailable,
-            Outcome::NotApplied,
+            ErrorCategory::Unavailable,
+            CallOutcome::NotApplied,
             message,
         ))
     }
 
-    async fn read(&self, key: &Key, name: &Name) -> Result<Option<Snapshot>, BackendError> {
+    async fn read(&self, key: &Key, name: &RecordName) -> Result<Option<Snapshot>, BackendError> {
         let asked = self.now();
         let read = self.store.read(name).await;
-        let read = read.map_err(|error| error.with_outcome(Outcome::NotApplied))?;
+        let read = read.map_err(|error| error.with_outcome(CallOutcome::NotApplied))?;
         self.note(key, read, asked)
     }
 
@@ -209,26 +210,27 @@ impl<S: Store> Recorded<S> {
     fn note(
         &self,
         key: &Key,
-        stored: Option<Stored>,
+        stored: Option<StoredRecord>,
         asked: Instant,
     ) -> Result<Option<Snapshot>, BackendError> {
         let age = stored.as_ref().map_or(Duration::ZERO, |stored| stored.age);
         let known = stored
             .map(|stored| Snapshot::parse(key, &stored))
             .transpose();
-        let known = known.map_err(|why| unreadable(&self.store, &Name::Lock(key.clone()), &why))?;
+        let known =
+            known.map_err(|why| unreadable(&self.store, &RecordName::Lock(key.clone()), &why))?;
         let at = self.now().saturating_sub(age);
         self.cache.saw(key, known.clone(), at, asked);
         Ok(known)
     }
 
     /// Reads or stops the heartbeat of another process, and replaces it if it is missing.
-    async fn find_out(&self, need: Need) -> Result<(), BackendError> {
-        let Need { id, ttl, must_stop } = need;
-        let name = Name::Heartbeat(id);
+    async fn find_out(&self, need: HeartbeatQuery) -> Result<(), BackendError> {
+        let HeartbeatQuery { id, ttl, must_stop } = need;
+        let name = RecordName::Heartbeat(id);
         self.cache.watch_heartbeat(id);
 
-        let wall = self.store.wall();
+        let wall = self.store.wall_clock_ms();
         let random = (self.cache.random)();
         let stop = self
             .cache
@@ -238,7 +240,7 @@ impl<S: Store> Recorded<S> {
             None => self.store.read(&name).await?,
         };
         if current.is_none() {
-            let placeholder = Heartbeats::placeholder(id, ttl, wall, random);
+            let placeholder = HeartbeatTable::placeholder(id, ttl, wall, random);
             current = self.overwrite_heartbeat(placeholder).await?;
         }
 
@@ -254,28 +256,33 @@ impl<S: Store> Recorded<S> {
     /// Tries to write the heartbeat of another process. Returns what the server has afterwards.
     async fn overwrite_heartbeat(
         &self,
-        write: heartbeat::Write,
-    ) -> Result<Option<Stored>, BackendError> {
-        let name = Name::Heartbeat(write.id);
+        write: heartbeat::HeartbeatWrite,
+    ) -> Result<Option<StoredRecord>, BackendError> {
+        let name = RecordName::Heartbeat(write.id);
         let floor = self.store.floor().await?;
-        let put = Put::of(&name, write.beat.value(), write.version.as_ref(), floor);
+        let put = ConditionalWrite::of(&name, write.beat.encode(), write.version.as_ref(), floor);
 
         match self.store.write(put).await? {
-            Written::Done(version) => Ok(Some(Stored::new(write.beat.value(), version))),
-            Written::Found(current) => Ok(current),
-            Written::Changed => self.store.read(&name).await,
+            WriteResult::Done(version) => Ok(Some(StoredRecord::new(write.beat.encode(), version))),
+            WriteResult::Found(current) => Ok(current),
+            WriteResult::Changed => self.store.read(&name).await,
         }
     }
 
-    fn acquired(&self, request: &Attempt, acquired: Acquired, revision: u64) -> Acquired {
+    fn acquired(
+        &self,
+        request: &AcquireRequest,
+        acquired: AcquireResponse,
+        revision: u64,
+    ) -> AcquireResponse {
         match acquired {
-            Acquired::Granted(mut granted) => {
+            AcquireResponse::Granted(mut granted) => {
                 granted.session = self.cache.holds(request, revision);
-                Acquired::Granted(granted)
+                AcquireResponse::Granted(granted)
             }
-            Acquired::Busy(busy) => {
+            AcquireResponse::Busy(busy) => {
                 self.cache.waits(request, revision);
-                Acquired::Busy(busy)
+                AcquireResponse::Busy(busy)
             }
         }
     }
@@ -283,7 +290,7 @@ impl<S: Store> Recorded<S> {
     async fn remove(&self, key: &Key, hold: HoldId) -> Result<(), BackendError> {
         let removed = self.change(key, |draft| {
             draft.abandon(hold);
-            draft.pass_on()
+            draft.hand_over()
         });
         removed.await?;
         self.cache.leaves(key, hold);
@@ -312,12 +319,12 @@ impl<S: Store> Recorded<S> {
 }
 
 #[async_trait]
-impl<S: Store> Backend for Recorded<S> {
-    fn profile(&self) -> Profile {
+impl<S: Store> Backend for CasBackend<S> {
+    fn profile(&self) -> BackendProfile {
         S::PROFILE
     }
 
-    async fn acquire(&self, request: &Attempt) -> Result<Acquired, BackendError> {
+    async fn acquire(&self, request: &AcquireRequest) -> Result<AcquireResponse, BackendError> {
         self.store.admit().await?;
         self.store.note_ttl(request.ttl.as_duration());
         self.cache.asks(request);
@@ -326,11 +333,11 @@ impl<S: Store> Backend for Recorded<S> {
         Ok(self.acquired(request, acquired, revision))
     }
 
-    async fn renew(&self, request: &RenewRequest) -> Result<Renewed, BackendError> {
+    async fn renew(&self, request: &RenewRequest) -> Result<RenewResponse, BackendError> {
         self.renew_claim(request).await
     }
 
-    async fn release(&self, request: &ReleaseRequest) -> Result<Released, BackendError> {
+    async fn release(&self, request: &ReleaseRequest) -> Result<ReleaseResponse, BackendError> {
         // Before the write, so that the missing hold is not taken for a loss.
         self.cache.releases(&request.key, request.hold);
         if let Some(next) = &request.next {
@@ -339,21 +346,24 @@ impl<S: Store> Backend for Recorded<S> {
         }
         let mut was_owner = false;
         let changed = self.change(&request.key, |draft| {
-            was_owner = if request.rest.is_zero() {
+            was_owner = if request.remaining_min_hold.is_zero() {
                 draft.release(request.hold)
             } else {
-                draft.rest(request.hold, request.rest)
+                draft.release_with_min_hold(request.hold, request.remaining_min_hold)
             };
             let next = request.next.as_ref();
             let next = next.map(|next| draft.acquire(next)).transpose()?;
             if draft.is_changed {
-                draft.pass_on()?;
+                draft.hand_over()?;
             }
             Ok(next)
         });
         let (next, revision) = match changed.await {
             // A record without room for the next attempt can still be released.
-            Err(error) if error.category() == Category::Full && request.rest.is_zero() => {
+            Err(error)
+                if error.category() == ErrorCategory::Full
+                    && request.remaining_min_hold.is_zero() =>
+            {
                 let released = self.change(&request.key, |draft| {
                     was_owner = draft.release(request.hold);
                     Ok(None)
@@ -367,52 +377,53 @@ impl<S: Store> Backend for Recorded<S> {
             self.cache.leaves(&request.key, request.hold);
         }
         let next = request.next.as_ref().zip(next);
-        Ok(Released {
+        Ok(ReleaseResponse {
             was_owner,
             next: next.map(|(request, next)| self.acquired(request, next, revision)),
         })
     }
 
-    async fn abandon(&self, request: &AbandonRequest) -> Result<Abandoned, BackendError> {
+    async fn abandon(&self, request: &AbandonRequest) -> Result<AbandonResponse, BackendError> {
         self.remove(&request.key, request.hold).await?;
-        Ok(Abandoned::Settled)
+        Ok(AbandonResponse::Settled)
     }
 
-    async fn inspect(&self, key: &Key) -> Result<Inspection, BackendError> {
+    async fn inspect(&self, key: &Key) -> Result<KeyInspection, BackendError> {
         self.store.admit().await?;
         let read = self.change(key, |draft| Ok(draft.inspect()));
         Ok(read.await?.0)
     }
 
-    async fn fence(&self, key: &Key, token: FencingToken) -> Result<FenceVerdict, BackendError> {
+    async fn fence(&self, key: &Key, token: FencingToken) -> Result<FenceResult, BackendError> {
         self.store.admit().await?;
         let _turn = self.turn().await;
-        let name = Name::Fence(key.clone());
-        let mut known: Option<(Fence, Version)> = None;
+        let name = RecordName::Fence(key.clone());
+        let mut known: Option<(FenceRecord, RecordVersion)> = None;
         for tries in 0..MAX_TRIES {
             let floor = self.store.floor().await?;
             let fence = known.as_ref().map(|(fence, _)| fence);
-            let (verdict, fence) = Fence::present(key, fence, token, self.store.wall());
+            let (verdict, fence) =
+                FenceRecord::present(key, fence, token, self.store.wall_clock_ms());
             let Some(fence) = fence else {
                 return Ok(verdict);
             };
-            let put = Put::of(
+            let put = ConditionalWrite::of(
                 &name,
-                fence.value(),
+                fence.encode(),
                 known.as_ref().map(|(_, version)| version),
                 floor,
             );
             let current = match self.store.write(put).await? {
-                Written::Done(_) => return Ok(verdict),
-                Written::Found(current) => current,
-                Written::Changed => {
+                WriteResult::Done(_) => return Ok(verdict),
+                WriteResult::Found(current) => current,
+                WriteResult::Changed => {
                     sleep(self.pause(tries)).await;
                     self.store.read(&name).await?
                 }
             };
-            let parse = |stored: Stored| match Fence::parse(&stored.value)? {
+            let parse = |stored: StoredRecord| match FenceRecord::parse(&stored.value)? {
                 fence if fence.key == key.as_str() => Ok((fence, stored.version)),
-                fence => Err(Unreadable::OtherKey(fence.key)),
+                fence => Err(RecordParseError::OtherKey(fence.key)),
             };
             known = current
                 .map(parse)
@@ -421,8 +432,8 @@ impl<S: Store> Backend for Recorded<S> {
         }
         let message = format!("too many programs present tokens for {key} at once");
         Err(BackendError::new(
-            Category::Unavailable,
-            Outcome::NotApplied,
+            ErrorCategory::Unavailable,
+            CallOutcome::NotApplied,
             message,
         ))
     }
@@ -438,8 +449,8 @@ impl<S: Store> Backend for Recorded<S> {
         self.store.check().await
     }
 
-    fn set_times(&self, ttl: Ttl, max_ttl: Ttl) {
-        self.store.set_times(ttl, max_ttl);
+    fn set_ttls(&self, ttl: Ttl, max_ttl: Ttl) {
+        self.store.set_ttls(ttl, max_ttl);
     }
 
     fn disconnect(&self) -> bool {
@@ -453,7 +464,10 @@ impl<S: Store> Backend for Recorded<S> {
         is_idle
     }
 
-    fn run(self: Arc<Self>, events: Arc<dyn Events>) -> Pin<Box<dyn Future<Output = ()> + Send>> {
+    fn run(
+        self: Arc<Self>,
+        events: Arc<dyn EventHandler>,
+    ) -> Pin<Box<dyn Future<Output = ()> + Send>> {
         let subscription = EventSubscription::new(Arc::clone(&self.cache.sink), events);
         Box::pin(async move {
             let _subscription = subscription;
@@ -468,22 +482,27 @@ impl<S: Store> Backend for Recorded<S> {
 }
 
 /// The error for a record that is not used, with the remedy.
-pub(super) fn unreadable(store: &impl Store, name: &Name, why: &Unreadable) -> BackendError {
+pub(super) fn unreadable(
+    store: &impl Store,
+    name: &RecordName,
+    why: &RecordParseError,
+) -> BackendError {
     let what = match name {
-        Name::Lock(key) => format!("the record of {key}"),
-        Name::Fence(key) => format!("the fence of {key}"),
-        Name::Heartbeat(_) => "the heartbeat of a holder".to_owned(),
-        Name::Sweep | Name::Floor => "the record of the policy".to_owned(),
+        RecordName::Lock(key) => format!("the record of {key}"),
+        RecordName::Fence(key) => format!("the fence of {key}"),
+        RecordName::Heartbeat(_) => "the heartbeat of a holder".to_owned(),
+        RecordName::Sweep | RecordName::Floor => "the record of the policy".to_owned(),
     };
     let remedy = match why {
-        Unreadable::Format(_) => String::new(),
+        RecordParseError::Format(_) => String::new(),
         _ => format!(
             "; stop the programs that use it, then remove it: {}",
             store.removal(name)
         ),
     };
     let message = format!("{what} cannot be used: {why}{remedy}");
-    BackendError::refused(Category::Config, message).with_reason(reasons::VERSION_UNSUPPORTED)
+    BackendError::not_applied(ErrorCategory::Config, message)
+        .with_reason(reasons::VERSION_UNSUPPORTED)
 }
 
 #[cfg(test)]

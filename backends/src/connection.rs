@@ -1,6 +1,6 @@
 //! Connection management that all networked backends share.
 
 pub(crate) mod backoff;
-pub(crate) mod link;
-pub(crate) mod patience;
+pub(crate) mod manager;
 pub(crate) mod pool;
+pub(crate) mod response_timeout;

@@ -10,8 +10,8 @@ use std::time::Duration;
 
 use pawl_lock::{
     BackendToken, HoldId, Key,
-    backend::{BackendEvent, Granted, Wanted},
-    lease::Mode,
+    backend::{BackendEvent, HoldGrant, RemoteWaiter},
+    lease::LockMode,
 };
 
 /// Parses a hint; none if it is not understood, because other programs may use the channel. `read` converts the
@@ -20,7 +20,7 @@ pub(super) fn parse(message: &[u8], read: fn(&str) -> Option<Key>) -> Option<Bac
     let message = std::str::from_utf8(message).ok()?;
     let (kind, rest) = message.split_once(' ')?;
     match kind {
-        "T" => Some(BackendEvent::Turn { key: read(rest)? }),
+        "T" => Some(BackendEvent::MayBeFree { key: read(rest)? }),
         "G" => {
             let mut words = rest.splitn(6, ' ');
             let hold = HoldId::from_bits(u128::from_str_radix(words.next()?, 16).ok()?);
@@ -36,8 +36,8 @@ pub(super) fn parse(message: &[u8], read: fn(&str) -> Option<Key>) -> Option<Bac
             Some(BackendEvent::Granted {
                 key: read(words.next()?)?,
                 hold,
-                request,
-                granted: Granted {
+                sequence: request,
+                granted: HoldGrant {
                     token,
                     previous: None,
                     session: 0,
@@ -58,13 +58,13 @@ pub(super) fn parse(message: &[u8], read: fn(&str) -> Option<Key>) -> Option<Bac
     }
 }
 
-fn wanted(mode: &str, age: &str) -> Option<Wanted> {
+fn wanted(mode: &str, age: &str) -> Option<RemoteWaiter> {
     let mode = match mode {
-        "x" => Mode::Exclusive,
-        "s" => Mode::Shared,
+        "x" => LockMode::Exclusive,
+        "s" => LockMode::Shared,
         _ => return None,
     };
-    Some(Wanted {
+    Some(RemoteWaiter {
         mode,
         age: Duration::from_millis(age.parse().ok()?),
     })
@@ -88,7 +88,7 @@ mod tests {
         let key = Key::try_new("x 1 a/b").unwrap();
         assert_eq!(
             parse(b"T x 1 a/b"),
-            Some(BackendEvent::Turn { key: key.clone() })
+            Some(BackendEvent::MayBeFree { key: key.clone() })
         );
         let hint = parse(b"W x 1 x 1 a/b");
         assert!(matches!(hint, Some(BackendEvent::Wanted { key: wanted, .. }) if wanted == key));
@@ -99,10 +99,10 @@ mod tests {
         let key = Key::try_new("a/b:c").unwrap();
         assert_eq!(
             parse(b"T a/b:c"),
-            Some(BackendEvent::Turn { key: key.clone() })
+            Some(BackendEvent::MayBeFree { key: key.clone() })
         );
-        let wanted = Wanted {
-            mode: Mode::Shared,
+        let wanted = RemoteWaiter {
+            mode: LockMode::Shared,
             age: Duration::from_millis(250),
         };
         assert_eq!(
@@ -115,8 +115,8 @@ mod tests {
         let granted = |wanted| BackendEvent::Granted {
             key: key.clone(),
             hold: HoldId::from_bits(0x1f),
-            request: 3,
-            granted: Granted {
+            sequence: 3,
+            granted: HoldGrant {
                 token: BackendToken::try_new(77).unwrap(),
                 previous: None,
                 session: 0,

@@ -16,13 +16,13 @@ pub use cas::{
     RECORD_FULL,
     store::{Store, bucket, etcd, kubernetes, memory, zookeeper},
 };
-pub use connection::link::{Login, Source};
+pub use connection::manager::{Login, ValueSource};
 pub use scope::Scope;
 
+mod batcher;
 mod cas;
 mod connection;
 mod hint;
-mod joint;
 pub mod postgres;
 pub mod redis;
 pub mod redlock;

@@ -39,8 +39,9 @@ use async_trait::async_trait;
 use pawl_lock::{
     Backend, BackendError, FencingToken, Key, Ttl,
     backend::{
-        AbandonRequest, Abandoned, Acquired, Attempt, Category, Events, FenceVerdict, Finding,
-        Inspection, Mark, NewMark, Profile, ReleaseRequest, Released, RenewRequest, Renewed,
+        AbandonRequest, AbandonResponse, AcquireRequest, AcquireResponse, BackendProfile,
+        ErrorCategory, EventHandler, FenceResult, Finding, KeyInspection, Mark, NewMark,
+        ReleaseRequest, ReleaseResponse, RenewRequest, RenewResponse,
     },
 };
 use tokio::sync::Notify;
@@ -128,49 +129,49 @@ impl Postgres {
 
 #[async_trait]
 impl Backend for Postgres {
-    fn profile(&self) -> Profile {
-        Profile::POSTGRES
+    fn profile(&self) -> BackendProfile {
+        BackendProfile::POSTGRES
     }
 
-    async fn acquire(&self, request: &Attempt) -> Result<Acquired, BackendError> {
+    async fn acquire(&self, request: &AcquireRequest) -> Result<AcquireResponse, BackendError> {
         self.holds(&request.key).acquire(request).await
     }
 
-    async fn renew(&self, request: &RenewRequest) -> Result<Renewed, BackendError> {
+    async fn renew(&self, request: &RenewRequest) -> Result<RenewResponse, BackendError> {
         self.renewals.renew(request).await
     }
 
-    async fn release(&self, request: &ReleaseRequest) -> Result<Released, BackendError> {
+    async fn release(&self, request: &ReleaseRequest) -> Result<ReleaseResponse, BackendError> {
         self.holds(&request.key).release(request).await
     }
 
-    async fn abandon(&self, request: &AbandonRequest) -> Result<Abandoned, BackendError> {
+    async fn abandon(&self, request: &AbandonRequest) -> Result<AbandonResponse, BackendError> {
         self.holds(&request.key).abandon(request).await?;
-        Ok(Abandoned::Settled)
+        Ok(AbandonResponse::Settled)
     }
 
-    async fn inspect(&self, key: &Key) -> Result<Inspection, BackendError> {
+    async fn inspect(&self, key: &Key) -> Result<KeyInspection, BackendError> {
         let link = &self.holds(key).link;
-        let asked = link.ask(|connection| async move { connection.inspect(key).await });
-        Ok(asked.await?.answer)
+        let asked = link.call(|connection| async move { connection.inspect(key).await });
+        Ok(asked.await?.response)
     }
 
-    async fn fence(&self, key: &Key, token: FencingToken) -> Result<FenceVerdict, BackendError> {
+    async fn fence(&self, key: &Key, token: FencingToken) -> Result<FenceResult, BackendError> {
         let link = &self.holds(key).link;
-        let asked = link.ask(|connection| async move { connection.fence(key, token).await });
-        Ok(asked.await?.answer)
+        let asked = link.call(|connection| async move { connection.fence(key, token).await });
+        Ok(asked.await?.response)
     }
 
     async fn mark(&self, key: &Key, new: Option<NewMark>) -> Result<Option<Mark>, BackendError> {
         let link = &self.holds(key).link;
-        let asked = link.ask(|connection| async move { connection.mark(key, new).await });
-        Ok(asked.await?.answer)
+        let asked = link.call(|connection| async move { connection.mark(key, new).await });
+        Ok(asked.await?.response)
     }
 
     async fn check(&self) -> Result<Vec<Finding>, BackendError> {
         let common = &self.common;
         let connection = match self.first().connection().await {
-            Err(error) if error.category() == Category::Unsafe => {
+            Err(error) if error.category() == ErrorCategory::Unsafe => {
                 let reason = error.reason().ok_or_else(|| error.clone())?;
                 let message = error.to_string();
                 return Ok(vec![Finding {
@@ -187,7 +188,7 @@ impl Backend for Postgres {
         let facts = probe::read_facts(&rows).map_err(|failure| common.fail(failure))?;
         if facts.is_read_only || !facts.has_tables {
             // The next connection finds the primary, or creates the tables.
-            connection.leave();
+            connection.discard();
             let why = if facts.has_tables {
                 Failure::ReadOnly
             } else {
@@ -202,7 +203,7 @@ impl Backend for Postgres {
         Ok(findings)
     }
 
-    fn set_times(&self, ttl: Ttl, max_ttl: Ttl) {
+    fn set_ttls(&self, ttl: Ttl, max_ttl: Ttl) {
         if self.common.set_times(ttl, max_ttl) {
             self.max_ttl_raised.notify_one();
         }
@@ -213,7 +214,10 @@ impl Backend for Postgres {
         true
     }
 
-    fn run(self: Arc<Self>, events: Arc<dyn Events>) -> Pin<Box<dyn Future<Output = ()> + Send>> {
+    fn run(
+        self: Arc<Self>,
+        events: Arc<dyn EventHandler>,
+    ) -> Pin<Box<dyn Future<Output = ()> + Send>> {
         Box::pin(async move { self.keep_up(events).await })
     }
 }

@@ -36,11 +36,11 @@ use async_trait::async_trait;
 use pawl_lock::{
     Backend, BackendError, FencingToken, HoldId, Key, Ttl,
     backend::{
-        AbandonRequest, Abandoned, Acquired, Attempt, BackendEvent, Busy, Category, Events,
-        FenceVerdict, Finding, Inspection, Mark, NewMark, Outcome, Profile, ReleaseRequest,
-        Released, RenewRequest, Renewed,
+        AbandonRequest, AbandonResponse, AcquireRequest, AcquireResponse, BackendEvent,
+        BackendProfile, BusyInfo, CallOutcome, ErrorCategory, EventHandler, FenceResult, Finding,
+        KeyInspection, Mark, NewMark, ReleaseRequest, ReleaseResponse, RenewRequest, RenewResponse,
     },
-    lease::Mode,
+    lease::LockMode,
 };
 use tokio::time::Instant;
 
@@ -51,7 +51,7 @@ use super::{
 use calls::{Calls, Server, channel};
 pub use cluster::RedisCluster;
 pub use config::{InvalidUrl, RedisConfig, SentinelConfig};
-use connection::{Address, Asked, Connection, Endpoint, Kind, Link, Notice, Subscription};
+use connection::{Address, CallResult, Connection, Endpoint, Kind, Link, Notice, Subscription};
 use renewals::Renewals;
 use repeated::Repeated;
 
@@ -100,7 +100,7 @@ impl Confirmation {
         loop {
             let confirmed = connection.is_replicated(self.replicas).await;
             // The write before it had its effect, whatever this error says about `WAIT`.
-            let confirmed = confirmed.map_err(|error| error.with_outcome(Outcome::Unknown))?;
+            let confirmed = confirmed.map_err(|error| error.with_outcome(CallOutcome::Unknown))?;
             if confirmed || Instant::now() >= until {
                 return Ok(confirmed);
             }
@@ -144,7 +144,7 @@ impl Redis {
                     match hint::parse(message, hint::plain) {
                         // The next request reads the grant back, and waits for the replicas.
                         Some(BackendEvent::Granted { key, .. }) if must_confirm => {
-                            events.send(BackendEvent::Turn { key });
+                            events.send(BackendEvent::MayBeFree { key });
                         }
                         Some(event) => events.send(event),
                         None => {}
@@ -181,8 +181,8 @@ impl Redis {
     fn trust(&self, connection: &Connection) -> Result<(), BackendError> {
         match probe::eviction(&connection.server(), self.config.allow_eviction) {
             Some(finding) if finding.is_fatal => Err(BackendError::new(
-                Category::Unsafe,
-                Outcome::NotApplied,
+                ErrorCategory::Unsafe,
+                CallOutcome::NotApplied,
                 finding.message,
             )),
             _ => Ok(()),
@@ -193,10 +193,10 @@ impl Redis {
     /// in flight, could take the key for a caller that was already answered.
     async fn settle_refused(
         &self,
-        request: &Attempt,
-        answer: &Acquired,
+        request: &AcquireRequest,
+        answer: &AcquireResponse,
     ) -> Result<(), BackendError> {
-        if matches!(answer, Acquired::Granted(_)) || request.place.is_some() {
+        if matches!(answer, AcquireResponse::Granted(_)) || request.queue_entry.is_some() {
             return Ok(());
         }
         self.abandon(&abandonment(&request.key, request.hold, request.mode))
@@ -206,14 +206,17 @@ impl Redis {
 
     /// Releases a hold and leaves a tombstone, because a repeated call that is still in flight could take the key
     /// again.
-    async fn release_for_good(&self, request: &ReleaseRequest) -> Result<Released, BackendError> {
+    async fn release_for_good(
+        &self,
+        request: &ReleaseRequest,
+    ) -> Result<ReleaseResponse, BackendError> {
         self.abandon(&abandonment(&request.key, request.hold, request.mode))
             .await?;
         let next = match &request.next {
             Some(next) => Some(self.acquire(next).await?),
             None => None,
         };
-        Ok(Released {
+        Ok(ReleaseResponse {
             // An abandonment does not report the owner, but the last renewal confirmed the hold.
             was_owner: true,
             next,
@@ -271,7 +274,7 @@ impl Redis {
 }
 
 /// An abandonment whose tombstone outlives all calls in flight.
-fn abandonment(key: &Key, hold: HoldId, mode: Mode) -> AbandonRequest {
+fn abandonment(key: &Key, hold: HoldId, mode: LockMode) -> AbandonRequest {
     AbandonRequest {
         key: key.clone(),
         hold,
@@ -282,31 +285,31 @@ fn abandonment(key: &Key, hold: HoldId, mode: Mode) -> AbandonRequest {
 
 fn unconfirmed() -> BackendError {
     BackendError::new(
-        Category::Unavailable,
-        Outcome::Unknown,
+        ErrorCategory::Unavailable,
+        CallOutcome::Unknown,
         "too few replicas confirmed the write in time (waitReplicas)",
     )
 }
 
 #[async_trait]
 impl Backend for Redis {
-    fn profile(&self) -> Profile {
-        Profile::REDIS
+    fn profile(&self) -> BackendProfile {
+        BackendProfile::REDIS
     }
 
-    async fn acquire(&self, request: &Attempt) -> Result<Acquired, BackendError> {
+    async fn acquire(&self, request: &AcquireRequest) -> Result<AcquireResponse, BackendError> {
         self.note(request.ttl);
-        let asked = self.granting().ask(|connection| async move {
+        let asked = self.granting().call(|connection| async move {
             self.trust(&connection)?;
             let acquired = self.calls.acquire(&connection, request, None).await?;
-            if let Acquired::Granted(_) = acquired {
+            if let AcquireResponse::Granted(_) = acquired {
                 self.confirm_grant(&connection, request.ttl.as_duration())
                     .await?;
             }
             Ok(acquired)
         });
-        let Asked {
-            answer,
+        let CallResult {
+            response: answer,
             is_repeated,
         } = asked.await?;
         if is_repeated {
@@ -316,47 +319,47 @@ impl Backend for Redis {
         Ok(answer)
     }
 
-    async fn renew(&self, request: &RenewRequest) -> Result<Renewed, BackendError> {
+    async fn renew(&self, request: &RenewRequest) -> Result<RenewResponse, BackendError> {
         self.note(request.ttl);
         self.renewals.renew(request).await
     }
 
-    async fn release(&self, request: &ReleaseRequest) -> Result<Released, BackendError> {
-        if !request.rest.is_zero() {
+    async fn release(&self, request: &ReleaseRequest) -> Result<ReleaseResponse, BackendError> {
+        if !request.remaining_min_hold.is_zero() {
             let rest =
                 |connection: Arc<_>| async move { self.calls.rest(&connection, request).await };
-            return Ok(Box::pin(self.link.ask(rest)).await?.answer);
+            return Ok(Box::pin(self.link.call(rest)).await?.response);
         }
         if self.repeated.contains(request.hold) {
             return Box::pin(self.release_for_good(request)).await;
         }
         let hold = (&request.key, request.hold);
         let Some(next) = &request.next else {
-            let asked = self.link.ask(|connection| async move {
+            let asked = self.link.call(|connection| async move {
                 self.calls.release(&connection, hold, None, None).await
             });
-            return Ok(asked.await?.answer);
+            return Ok(asked.await?.response);
         };
         self.note(next.ttl);
-        let asked = self.granting().ask(|connection| async move {
+        let asked = self.granting().call(|connection| async move {
             if self.trust(&connection).is_err() {
                 // The hold is still released. The next attempt gets the reason when it calls `acquire`.
                 let released = self.calls.release(&connection, hold, None, None).await?;
-                let next = Some(Acquired::Busy(Busy::default()));
-                return Ok(Released { next, ..released });
+                let next = Some(AcquireResponse::Busy(BusyInfo::default()));
+                return Ok(ReleaseResponse { next, ..released });
             }
             let released = self
                 .calls
                 .release(&connection, hold, Some(next), None)
                 .await?;
-            if let Some(Acquired::Granted(_)) = released.next {
+            if let Some(AcquireResponse::Granted(_)) = released.next {
                 self.confirm_grant(&connection, next.ttl.as_duration())
                     .await?;
             }
             Ok(released)
         });
-        let Asked {
-            answer,
+        let CallResult {
+            response: answer,
             is_repeated,
         } = asked.await?;
         if let (true, Some(acquired)) = (is_repeated, &answer.next) {
@@ -366,38 +369,38 @@ impl Backend for Redis {
         Ok(answer)
     }
 
-    async fn abandon(&self, request: &AbandonRequest) -> Result<Abandoned, BackendError> {
+    async fn abandon(&self, request: &AbandonRequest) -> Result<AbandonResponse, BackendError> {
         let asked = self
             .link
-            .ask(|connection| async move { self.calls.abandon(&connection, request).await });
-        let abandoned = asked.await?.answer;
+            .call(|connection| async move { self.calls.abandon(&connection, request).await });
+        let abandoned = asked.await?.response;
         self.repeated.settled(request.hold);
         Ok(abandoned)
     }
 
-    async fn inspect(&self, key: &Key) -> Result<Inspection, BackendError> {
+    async fn inspect(&self, key: &Key) -> Result<KeyInspection, BackendError> {
         let asked = self
             .link
-            .ask(|connection| async move { self.calls.inspect(&connection, key).await });
-        Ok(asked.await?.answer)
+            .call(|connection| async move { self.calls.inspect(&connection, key).await });
+        Ok(asked.await?.response)
     }
 
-    async fn fence(&self, key: &Key, token: FencingToken) -> Result<FenceVerdict, BackendError> {
+    async fn fence(&self, key: &Key, token: FencingToken) -> Result<FenceResult, BackendError> {
         let asked = self
             .link
-            .ask(|connection| async move { self.calls.fence(&connection, key, token).await });
-        Ok(asked.await?.answer)
+            .call(|connection| async move { self.calls.fence(&connection, key, token).await });
+        Ok(asked.await?.response)
     }
 
     async fn mark(&self, key: &Key, new: Option<NewMark>) -> Result<Option<Mark>, BackendError> {
-        let asked = self.granting().ask(|connection| async move {
+        let asked = self.granting().call(|connection| async move {
             let mark = self.calls.mark(&connection, key, new).await?;
             if let Some(new) = new {
                 self.confirm_grant(&connection, new.keep).await?;
             }
             Ok(mark)
         });
-        Ok(asked.await?.answer)
+        Ok(asked.await?.response)
     }
 
     async fn check(&self) -> Result<Vec<Finding>, BackendError> {
@@ -412,13 +415,16 @@ impl Backend for Redis {
         true
     }
 
-    fn run(self: Arc<Self>, events: Arc<dyn Events>) -> Pin<Box<dyn Future<Output = ()> + Send>> {
+    fn run(
+        self: Arc<Self>,
+        events: Arc<dyn EventHandler>,
+    ) -> Pin<Box<dyn Future<Output = ()> + Send>> {
         let subscription = EventSubscription::new(Arc::clone(&self.sink), events);
         Box::pin(async move {
             let _subscription = subscription;
             let links = [Some(&self.link), self.confirmed.as_ref()];
             let links: Vec<&Link> = links.into_iter().flatten().collect();
-            let kept = futures::future::join_all(links.iter().map(|link| link.keep_up()));
+            let kept = futures::future::join_all(links.iter().map(|link| link.maintain()));
             match &self.link.endpoint().address {
                 Address::Primary(sentinels) => {
                     futures::join!(kept, sentinels.follow(&links));

@@ -29,9 +29,9 @@ use pawl_kit::clock::Clock;
 use pawl_lock::{
     Backend, BackendError, FencingToken, Key, Ttl,
     backend::{
-        AbandonRequest, Abandoned, Acquired, Attempt, BackendEvent, Busy, Events, FenceVerdict,
-        Finding, Inspection, Mark, NewMark, Profile, ReleaseRequest, Released, RenewRequest,
-        Renewed,
+        AbandonRequest, AbandonResponse, AcquireRequest, AcquireResponse, BackendEvent,
+        BackendProfile, BusyInfo, EventHandler, FenceResult, Finding, KeyInspection, Mark, NewMark,
+        ReleaseRequest, ReleaseResponse, RenewRequest, RenewResponse,
     },
     quorum::Quorum,
 };
@@ -120,37 +120,39 @@ fn subscription(process: u64, sink: Arc<EventSink>) -> Subscription {
 
 #[async_trait]
 impl Backend for Redlock {
-    fn profile(&self) -> Profile {
-        Profile::REDLOCK
+    fn profile(&self) -> BackendProfile {
+        BackendProfile::REDLOCK
     }
 
-    async fn acquire(&self, request: &Attempt) -> Result<Acquired, BackendError> {
+    async fn acquire(&self, request: &AcquireRequest) -> Result<AcquireResponse, BackendError> {
         self.nodes.reconnected().await;
         let answer = attempt(&self.nodes, None, request).await?;
-        Ok(answer.next.unwrap_or(Acquired::Busy(Busy::default())))
+        Ok(answer
+            .next
+            .unwrap_or(AcquireResponse::Busy(BusyInfo::default())))
     }
 
-    async fn renew(&self, request: &RenewRequest) -> Result<Renewed, BackendError> {
+    async fn renew(&self, request: &RenewRequest) -> Result<RenewResponse, BackendError> {
         upkeep::renew(&self.nodes, request).await
     }
 
-    async fn release(&self, request: &ReleaseRequest) -> Result<Released, BackendError> {
+    async fn release(&self, request: &ReleaseRequest) -> Result<ReleaseResponse, BackendError> {
         match &request.next {
             Some(next) => attempt(&self.nodes, Some(request.clone()), next).await,
             None => upkeep::release(&self.nodes, request).await,
         }
     }
 
-    async fn abandon(&self, request: &AbandonRequest) -> Result<Abandoned, BackendError> {
+    async fn abandon(&self, request: &AbandonRequest) -> Result<AbandonResponse, BackendError> {
         upkeep::abandon(&self.nodes, request).await
     }
 
-    async fn inspect(&self, key: &Key) -> Result<Inspection, BackendError> {
+    async fn inspect(&self, key: &Key) -> Result<KeyInspection, BackendError> {
         self.nodes.reconnected().await;
         reading::inspect(&self.nodes, key).await
     }
 
-    async fn fence(&self, key: &Key, token: FencingToken) -> Result<FenceVerdict, BackendError> {
+    async fn fence(&self, key: &Key, token: FencingToken) -> Result<FenceResult, BackendError> {
         self.nodes.reconnected().await;
         reading::fence(&self.nodes, key, token).await
     }
@@ -169,15 +171,18 @@ impl Backend for Redlock {
         self.nodes.disconnect()
     }
 
-    fn set_times(&self, _: Ttl, max_ttl: Ttl) {
+    fn set_ttls(&self, _: Ttl, max_ttl: Ttl) {
         self.nodes.longest.set(max_ttl);
     }
 
-    fn run(self: Arc<Self>, events: Arc<dyn Events>) -> Pin<Box<dyn Future<Output = ()> + Send>> {
+    fn run(
+        self: Arc<Self>,
+        events: Arc<dyn EventHandler>,
+    ) -> Pin<Box<dyn Future<Output = ()> + Send>> {
         let subscription = EventSubscription::new(Arc::clone(&self.sink), events);
         Box::pin(async move {
             let _subscription = subscription;
-            join_all(self.nodes.iter().map(|node| node.link().keep_up())).await;
+            join_all(self.nodes.iter().map(|node| node.link().maintain())).await;
         })
     }
 }

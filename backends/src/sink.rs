@@ -3,7 +3,7 @@
 use std::{ops::RangeInclusive, sync::Arc};
 
 use parking_lot::Mutex;
-use pawl_lock::backend::{BackendEvent, Events};
+use pawl_lock::backend::{BackendEvent, EventHandler};
 
 /// Forwards events to the subscriber of [`pawl_lock::Backend::run`], and drops them if there is none. Only ends of sessions are
 /// kept for the next subscriber, because leases depend on them.
@@ -12,7 +12,7 @@ pub(crate) struct EventSink(Mutex<Subscriber>);
 
 #[derive(Default)]
 struct Subscriber {
-    events: Option<Arc<dyn Events>>,
+    events: Option<Arc<dyn EventHandler>>,
     /// Sessions that ended without a subscriber.
     unreported: Option<RangeInclusive<u64>>,
 }
@@ -42,7 +42,7 @@ impl EventSink {
 
 impl EventSubscription {
     /// Forwards events to `events` from now on, beginning with the ends of sessions that were not reported yet.
-    pub(crate) fn new(sink: Arc<EventSink>, events: Arc<dyn Events>) -> Self {
+    pub(crate) fn new(sink: Arc<EventSink>, events: Arc<dyn EventHandler>) -> Self {
         let unreported = {
             let mut subscriber = sink.0.lock();
             subscriber.events = Some(Arc::clone(&events));
@@ -68,7 +68,7 @@ mod tests {
     #[derive(Default)]
     struct Recorder(Mutex<Vec<BackendEvent>>);
 
-    impl Events for Recorder {
+    impl EventHandler for Recorder {
         fn notify(&self, event: BackendEvent) {
             self.0.lock().push(event);
         }

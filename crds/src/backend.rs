@@ -11,7 +11,7 @@ pub(crate) mod zookeeper;
 
 use std::fmt;
 
-use pawl_lock::profile::Profile;
+use pawl_lock::profile::BackendProfile;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -113,16 +113,16 @@ impl BackendKind {
     ];
 
     /// Its properties.
-    pub const fn profile(self) -> Profile {
+    pub const fn profile(self) -> BackendProfile {
         match self {
-            Self::Redis => Profile::REDIS,
-            Self::Redlock => Profile::REDLOCK,
-            Self::Postgres => Profile::POSTGRES,
-            Self::Etcd => Profile::ETCD,
-            Self::Zookeeper => Profile::ZOOKEEPER,
-            Self::Kubernetes => Profile::KUBERNETES,
-            Self::Bucket => Profile::BUCKET,
-            Self::Memory => Profile::MEMORY,
+            Self::Redis => BackendProfile::REDIS,
+            Self::Redlock => BackendProfile::REDLOCK,
+            Self::Postgres => BackendProfile::POSTGRES,
+            Self::Etcd => BackendProfile::ETCD,
+            Self::Zookeeper => BackendProfile::ZOOKEEPER,
+            Self::Kubernetes => BackendProfile::KUBERNETES,
+            Self::Bucket => BackendProfile::BUCKET,
+            Self::Memory => BackendProfile::MEMORY,
         }
     }
 

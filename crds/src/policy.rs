@@ -1,7 +1,7 @@
 //! `LockPolicy`: the resource, its spec, and the rules between the fields of the spec.
 
 use kube::CustomResource;
-use pawl_lock::profile::{Class, Profile};
+use pawl_lock::profile::{BackendProfile, SafetyClass};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -9,8 +9,8 @@ use crate::pattern::is_match;
 use crate::rule::Rule;
 use crate::rule::condition::{Condition, Test, has, is, is_not, millis};
 use crate::{
-    Acquire, ApiDuration, Backend, BackendKind, Keys, Lease, LockPolicyStatus, Place, Purpose,
-    Sidecar,
+    Acquire, ApiDuration, Backend, BackendKind, Keys, Lease, LockPolicyStatus, Purpose, Sidecar,
+    StorageLocation,
 };
 
 /// The backend that keeps the locks, how long leases live, and which keys may be locked.
@@ -107,8 +107,8 @@ pub(crate) fn name_rule() -> kube::core::Rule {
 
 impl LockPolicySpec {
     /// Where the policy stores its keys.
-    pub fn place(&self) -> Place {
-        Place {
+    pub fn place(&self) -> StorageLocation {
+        StorageLocation {
             purpose: self.purpose,
             backend: self.backend.clone(),
             prefix: self.keys.prefix.clone(),
@@ -121,16 +121,16 @@ pub(crate) fn rules() -> Vec<Rule> {
     let unless_redlock = |condition| !has("backend.redlock") | condition;
     vec![
         not_for_correctness(
-            Class::BestEffort,
+            SafetyClass::BestEffort,
             "redis and redlock are BestEffort; use Efficiency and fencing at the resource",
         ),
         not_for_correctness(
-            Class::Local,
+            SafetyClass::Local,
             "memory excludes only callers of the same sidecar",
         ),
         Rule::new(
             "acquire.order",
-            !uses(|profile| !profile.is_queued) | is_not("acquire.order", "Fifo"),
+            !uses(|profile| !profile.has_queue) | is_not("acquire.order", "Fifo"),
             "redlock has no queue across its nodes: set acquire.order to Any",
         )
         .forbidden(),
@@ -145,20 +145,20 @@ pub(crate) fn rules() -> Vec<Rule> {
             unless_redlock(!has(NODE_TIMEOUT) | is_fifth_of_ttl(NODE_TIMEOUT)),
             "must be at most a fifth of lease.ttl",
         ),
-        shortest_ttl(&Profile::ETCD, disks),
-        shortest_ttl(&Profile::ZOOKEEPER, disks),
+        shortest_ttl(&BackendProfile::ETCD, disks),
+        shortest_ttl(&BackendProfile::ZOOKEEPER, disks),
         shortest_ttl(
-            &Profile::KUBERNETES,
+            &BackendProfile::KUBERNETES,
             "each renewal is a write to the API server",
         ),
-        shortest_ttl(&Profile::BUCKET, "a write can take a second"),
+        shortest_ttl(&BackendProfile::BUCKET, "a write can take a second"),
     ]
 }
 
 const NODE_TIMEOUT: &str = "backend.redlock.nodeTimeout";
 
 /// The policy uses one of the backends with such a profile.
-fn uses(is_such: impl Fn(Profile) -> bool) -> Condition {
+fn uses(is_such: impl Fn(BackendProfile) -> bool) -> Condition {
     let kinds = BackendKind::ALL
         .into_iter()
         .filter(|kind| is_such(kind.profile()));
@@ -168,7 +168,7 @@ fn uses(is_such: impl Fn(Profile) -> bool) -> Condition {
     any.expect("a rule is about at least one backend")
 }
 
-fn not_for_correctness(class: Class, reason: &str) -> Rule {
+fn not_for_correctness(class: SafetyClass, reason: &str) -> Rule {
     let condition = is_not("purpose", "Correctness") | !uses(|profile| profile.class == class);
     let safe =
         "Correctness needs a backend of class Safe (postgres, etcd, zookeeper, kubernetes, bucket)";
@@ -183,7 +183,7 @@ fn is_fifth_of_ttl(path: &'static str) -> Condition {
     })
 }
 
-fn shortest_ttl(profile: &Profile, reason: &str) -> Rule {
+fn shortest_ttl(profile: &BackendProfile, reason: &str) -> Rule {
     let (name, least) = (profile.name, u64::from(profile.min_ttl.as_millis()));
     let shown = ApiDuration::from_millis(least);
     let cel = format!("duration(self.lease.ttl) >= duration('{shown}')");

@@ -12,7 +12,7 @@ pub(crate) fn spec(schema: &mut Schema) {
     for (path, rules) in RULES {
         let mut rules: Vec<_> = rules().into_iter().map(Rule::into_cel).collect();
         if path.is_empty() {
-            rules.extend(crate::place::cel_rules());
+            rules.extend(crate::location::cel_rules());
         }
         let pointer: Vec<_> = path
             .split_terminator('.')

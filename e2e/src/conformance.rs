@@ -11,7 +11,7 @@
 //! Cases with faults (a paused, killed or disconnected server) use their own server. The others share one in the test
 //! process, each with its own scope.
 //!
-//! A case that does not apply to a backend, because of its [`Profile`] or [`Traits`], is listed with the reason and
+//! A case that does not apply to a backend, because of its [`BackendProfile`] or [`Traits`], is listed with the reason and
 //! shown as ignored:
 //!
 //! ```ignore
@@ -21,7 +21,7 @@
 //! A listed case that does apply fails the test `exceptions_do_not_apply`. A case that does not apply and is not listed
 //! fails by itself.
 //!
-//! [`Profile`]: pawl_lock::backend::Profile
+//! [`BackendProfile`]: pawl_lock::backend::Profile
 
 use std::{
     panic::{AssertUnwindSafe, catch_unwind},

@@ -25,7 +25,7 @@ use std::{path::PathBuf, sync::Arc, time::Duration};
 use kube::Client;
 use pawl_kit::{
     admin::{Concern, Latch, Readiness},
-    clock::{Clock, Wall},
+    clock::{Clock, WallTime},
     metrics::register,
 };
 use prometheus::{IntGauge, Registry};
@@ -163,7 +163,7 @@ impl Certs {
 }
 
 /// Reports a concern while the certificate that is served expires soon, or has expired.
-fn report_expiry(not_after: i64, now: Wall, concern: &Concern) {
+fn report_expiry(not_after: i64, now: WallTime, concern: &Concern) {
     let left = not_after.saturating_sub(now.unix_seconds());
     if left > i64::try_from(EXPIRY_WARNING.as_secs()).unwrap_or(i64::MAX) {
         concern.clear();

@@ -9,7 +9,7 @@ use http_body_util::{BodyExt as _, Full, StreamBody, combinators::UnsyncBoxBody}
 use hyper::body::Frame;
 use kube::{Client, client::Body};
 use parking_lot::{Mutex, MutexGuard};
-use pawl_kit::clock::{Clock, ClockHand};
+use pawl_kit::clock::{Clock, ManualClockHandle};
 use pawl_lock::Instant;
 use serde_json::{Value, json};
 use tower_test::mock::{self, Handle, SendResponse};
@@ -460,7 +460,7 @@ fn merge(there: &mut Value, patch: &Value, is_strategic: bool) {
 }
 
 /// Advances a manual clock together with tokio's paused one, for ever, so that timers of both fire at the right time.
-pub(crate) async fn in_step(hand: &ClockHand, step: Duration) {
+pub(crate) async fn in_step(hand: &ManualClockHandle, step: Duration) {
     loop {
         tokio::time::sleep(step).await;
         hand.advance(step);

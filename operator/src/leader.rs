@@ -15,7 +15,7 @@ use k8s_openapi::{
     jiff::Timestamp,
 };
 use kube::Api;
-use pawl_kit::{clock::Clock, drain::Signal};
+use pawl_kit::{clock::Clock, drain::DrainSignal};
 use pawl_lock::{Instant, observation::Observations};
 use prometheus::IntGauge;
 use rand::RngExt as _;
@@ -56,7 +56,7 @@ impl Election {
     /// Takes part in the election until the drain. `work` is started each time this replica becomes the leader, and
     /// dropped when it loses the leadership; it should not end by itself. On drain the work is dropped before the
     /// Lease is released, so that the next leader can begin at once.
-    pub async fn run<W: Future<Output = ()>>(self, drain: Signal, work: impl Fn() -> W) {
+    pub async fn run<W: Future<Output = ()>>(self, drain: DrainSignal, work: impl Fn() -> W) {
         loop {
             let sent = tokio::select! {
                 biased;

@@ -7,7 +7,7 @@ use kube::{Api, Client, runtime::reflector::Store};
 use pawl_kit::{
     admin::{Admin, AdminServer, Readiness},
     clock::Clock,
-    drain::{Drain, Failure, Signal, Signals, Tasks},
+    drain::{Drain, DrainSignal, Failure, Signals, Tasks},
     listen::listen,
     metrics::{BuildInfo, registry},
 };
@@ -159,7 +159,7 @@ fn watch_policies(
 }
 
 /// Takes part in the election, and runs the controller while this replica leads.
-async fn lead(config: Config, controller: Controller, drain: Signal) {
+async fn lead(config: Config, controller: Controller, drain: DrainSignal) {
     let election = Election {
         leases: Api::namespaced(controller.client.clone(), &config.namespace),
         name: format!("{}-operator", config.release),
@@ -176,7 +176,7 @@ async fn lead(config: Config, controller: Controller, drain: Signal) {
 
 /// Resolves when the webhook stops accepting new reviews. The pod becomes unready at the start of the drain, but API
 /// servers keep sending reviews until they have learned that.
-async fn ending(drain: Signal, readiness: Readiness, linger: Duration) {
+async fn ending(drain: DrainSignal, readiness: Readiness, linger: Duration) {
     drain.draining().await;
     readiness.drain();
     tokio::time::sleep(linger).await;

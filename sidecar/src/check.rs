@@ -21,7 +21,7 @@ use serde_json::Value;
 
 use crate::{
     cli::{Config, Reach},
-    engine::{self, Ending, Engine},
+    engine::{self, Engine, ShutdownOptions},
     metrics::Metrics,
     policy::{Backends, Directory, Reloader},
 };
@@ -84,7 +84,11 @@ async fn look(config: Config, directory: Directory, reach: Reach) -> Result<Valu
         drain.start();
         status
     };
-    let (ended, status) = join(engine.run(drain.signal(), Ending::default()), answered).await;
+    let (ended, status) = join(
+        engine.run(drain.signal(), ShutdownOptions::default()),
+        answered,
+    )
+    .await;
     ended.map_err(|error| error.to_string())?;
     Ok(status)
 }

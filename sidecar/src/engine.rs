@@ -40,14 +40,14 @@ pub use operations::{
     once::DEFAULT_KEEP,
     owner_liveness::Connected,
 };
-pub use options::{Keys, MAX_KEYS, Options};
-pub use settings::{BackendConfig, OpenError, Opener, Origin, Settings};
-pub use shutdown::{Ending, OnTerm};
+pub use options::{AcquireOptions, Keys, MAX_KEYS};
+pub use settings::{BackendConfig, OpenError, Opener, Origin, PolicySettings};
+pub use shutdown::{OnTerm, ShutdownOptions};
 pub use state::policy::Policy;
-pub use status::{FileFault, StatusBoard};
+pub use status::{PolicyFileError, StatusBoard};
 
 use crate::metrics::Metrics;
-use state::{EngineState, mailbox::Bell};
+use state::{EngineState, mailbox::Wakeups};
 use status::Reporter;
 
 mod driver;
@@ -81,7 +81,7 @@ struct Inner {
     clock: Clock,
     opener: Box<dyn Opener>,
     metrics: Metrics,
-    bell: Arc<Bell>,
+    bell: Arc<Wakeups>,
     state: RefCell<EngineState>,
     reporter: RefCell<Reporter>,
     /// Whether the reporter's board is out of date.
@@ -138,7 +138,7 @@ impl Engine {
             readiness,
         } = config;
         let reporter = Reporter::new(&identity, readiness);
-        let bell = Arc::<Bell>::default();
+        let bell = Arc::<Wakeups>::default();
         let state = EngineState::new(clock.clone(), identity, limits, Arc::clone(&bell));
         Self {
             inner: Rc::new(Inner {
@@ -165,7 +165,7 @@ impl Engine {
     }
 
     /// Sets the policy files that are refused. They replace those of the last call.
-    pub fn set_faults(&self, faults: Vec<FileFault>) {
+    pub fn set_faults(&self, faults: Vec<PolicyFileError>) {
         self.inner.reporter.borrow_mut().set_faults(faults);
         self.inner.is_stale.set(true);
         self.report(&self.state());

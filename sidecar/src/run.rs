@@ -123,7 +123,7 @@ pub async fn run(config: Config) -> Result<(), RunError> {
         }
     });
     let signal = drain.signal();
-    let ending = engine::Ending::new(config.drain_timeout, config.on_term);
+    let ending = engine::ShutdownOptions::new(config.drain_timeout, config.on_term);
     tasks.essential_local("engine", async move {
         let ended = engine.run(signal, ending).await;
         engine_ended.start();

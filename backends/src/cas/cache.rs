@@ -9,18 +9,19 @@ use parking_lot::{Mutex, MutexGuard};
 use pawl_kit::clock::Clock;
 use pawl_lock::{
     HoldId, Instant, Key,
-    backend::{Attempt, BackendEvent, RenewRequest, Wanted},
-    lease::Mode,
+    backend::{AcquireRequest, BackendEvent, RemoteWaiter, RenewRequest},
+    lease::LockMode,
     observation::Observations,
     record::{
-        Claim, Draft, Form as _, MAX_CLAIMS, Need, NoRoom, Record, Unreadable, Version, View,
-        heartbeat::{Beat, HeartbeatId, Heartbeats, Sighting as Heartbeat},
+        CapacityError, Claim, HeartbeatQuery, LockRecord, MAX_CLAIMS, RecordCodec as _,
+        RecordParseError, RecordUpdate, RecordVersion, UpdateContext,
+        heartbeat::{HeartbeatId, HeartbeatRecord, HeartbeatState as Heartbeat, HeartbeatTable},
     },
 };
 use tokio::sync::Notify;
 
 use super::{
-    store::{Name, Stored, Watch, Watcher},
+    store::{RecordName, StoredRecord, WatchCommand, Watcher},
     watches::{NEVER, Watches},
 };
 use crate::sink::EventSink;
@@ -48,7 +49,7 @@ pub(super) struct Cache {
 #[derive(Default)]
 struct Cached {
     locks: HashMap<Key, Lock>,
-    heartbeats: Heartbeats,
+    heartbeats: HeartbeatTable,
     watches: Watches,
     /// How many records were in use when room was last made.
     in_use: usize,
@@ -59,8 +60,8 @@ struct Cached {
 /// A record and its version.
 #[derive(Clone, Debug)]
 pub(super) struct Snapshot {
-    pub(super) record: Record,
-    pub(super) version: Version,
+    pub(super) record: LockRecord,
+    pub(super) version: RecordVersion,
 }
 
 #[derive(Default)]
@@ -80,7 +81,7 @@ struct Lock {
 struct OwnClaim {
     id: HoldId,
     part: Role,
-    /// [`Record::revision`] when it was last confirmed; 0 while the first call is under way.
+    /// [`LockRecord::revision`] when it was last confirmed; 0 while the first call is under way.
     revision: u64,
     /// When it is given up, because the slot makes no more calls for it.
     until: Instant,
@@ -92,8 +93,8 @@ struct OwnClaim {
 }
 
 enum Role {
-    Place(Box<Attempt>),
-    Hold { mode: Mode, session: u64 },
+    Place(Box<AcquireRequest>),
+    Hold { mode: LockMode, session: u64 },
     Released,
 }
 
@@ -109,13 +110,13 @@ pub(super) struct Moment {
 /// The consequences of a draft.
 pub(super) enum Decided<T> {
     /// It must be made again when these questions are answered.
-    Needs(Vec<Need>),
+    Needs(Vec<HeartbeatQuery>),
     /// The answer needs no write.
     Answer(T),
     /// The answer counts if this record is written.
     Write {
         answer: T,
-        record: Record,
+        record: LockRecord,
         is_grant: bool,
     },
 }
@@ -143,8 +144,8 @@ impl Cache {
         key: &Key,
         known: Option<&Snapshot>,
         moment: Moment,
-        act: &mut impl FnMut(&mut Draft<'_>) -> Result<T, NoRoom>,
-    ) -> Result<Decided<T>, NoRoom> {
+        act: &mut impl FnMut(&mut RecordUpdate<'_>) -> Result<T, CapacityError>,
+    ) -> Result<Decided<T>, CapacityError> {
         let mut state = self.state();
         state.make_room(key);
         let Cached {
@@ -153,23 +154,23 @@ impl Cache {
         let lock = locks.entry(key.clone()).or_default();
         let record = known.map(|known| known.record.clone());
         let view = moment.view(&lock.seen, heartbeats);
-        let mut draft = Draft::new(record.unwrap_or_default(), view, (self.random)());
+        let mut draft = RecordUpdate::new(record.unwrap_or_default(), view, (self.random)());
         let answer = act(&mut draft)?;
-        let needs = draft.take_needs();
+        let needs = draft.take_queries();
         if !needs.is_empty() {
             return Ok(Decided::Needs(needs));
         }
         if !draft.is_changed {
             return Ok(Decided::Answer(answer));
         }
-        let Draft {
+        let RecordUpdate {
             mut record,
             is_grant,
             written,
             ..
         } = draft;
         if record.claims.len() > MAX_CLAIMS {
-            return Err(NoRoom::Claims);
+            return Err(CapacityError::Claims);
         }
         key.as_str().clone_into(&mut record.key);
         record.written_ms = moment.wall;
@@ -210,17 +211,17 @@ impl Cache {
     }
 
     /// Notes an attempt before it asks for a place, because the key may be given to it before the answer arrives.
-    pub(super) fn asks(&self, request: &Attempt) {
+    pub(super) fn asks(&self, request: &AcquireRequest) {
         let mut state = self.state();
         state.make_room(&request.key);
         let lock = state.locks.entry(request.key.clone()).or_default();
-        if request.place.is_some() && lock.own(request.hold).is_none() {
+        if request.queue_entry.is_some() && lock.own(request.hold).is_none() {
             lock.own.push(OwnClaim::place(request, 0, self.clock.now()));
         }
     }
 
     /// Notes the answer to an attempt: a hold whose session is returned, or a place.
-    pub(super) fn holds(&self, request: &Attempt, revision: u64) -> u64 {
+    pub(super) fn holds(&self, request: &AcquireRequest, revision: u64) -> u64 {
         let mut state = self.state();
         let next = state.sessions + 1;
         let lock = state.locks.entry(request.key.clone()).or_default();
@@ -247,11 +248,11 @@ impl Cache {
     }
 
     /// Notes that an attempt has a place, or none.
-    pub(super) fn waits(&self, request: &Attempt, revision: u64) {
+    pub(super) fn waits(&self, request: &AcquireRequest, revision: u64) {
         let mut state = self.state();
         let lock = state.locks.entry(request.key.clone()).or_default();
         lock.take(request.hold);
-        if request.place.is_some() {
+        if request.queue_entry.is_some() {
             lock.own
                 .push(OwnClaim::place(request, revision, self.clock.now()));
         }
@@ -319,7 +320,7 @@ impl Cache {
         let state = self.state();
         let lock = state.locks.get(&request.key)?;
         let claim = lock.latest.as_ref()?.record.claim(request.hold)?;
-        let is_same = !request.is_token_wanted
+        let is_same = !request.needs_new_token
             && !request.is_confirming
             && claim.ttl >= request.ttl.as_duration()
             && claim.owner == request.owner;
@@ -340,7 +341,7 @@ impl Cache {
     }
 
     /// The oldest waiter that a hold in this mode blocks, as far as is known.
-    pub(super) fn wanted(&self, key: &Key, mode: Mode, moment: Moment) -> Option<Wanted> {
+    pub(super) fn wanted(&self, key: &Key, mode: LockMode, moment: Moment) -> Option<RemoteWaiter> {
         let state = self.state();
         let lock = state.locks.get(key)?;
         let record = &lock.latest.as_ref()?.record;
@@ -348,18 +349,22 @@ impl Cache {
             return None;
         }
         let view = moment.view(&lock.seen, &state.heartbeats);
-        let draft = Draft::new(record.clone(), view, 0);
+        let draft = RecordUpdate::new(record.clone(), view, 0);
         draft.wanted(mode).map(|(_, wanted)| wanted)
     }
 
     /// Changes the heartbeats.
-    pub(super) fn heartbeats<T>(&self, act: impl FnOnce(&mut Heartbeats) -> T) -> T {
+    pub(super) fn heartbeats<T>(&self, act: impl FnOnce(&mut HeartbeatTable) -> T) -> T {
         act(&mut self.state().heartbeats)
     }
 
     /// Notes the heartbeat of another process. If it has stopped, the waiters for its keys ask again.
-    pub(super) fn saw_heartbeat(&self, id: HeartbeatId, stored: &Stored) -> Result<(), Unreadable> {
-        let beat = Beat::parse(&stored.value)?;
+    pub(super) fn saw_heartbeat(
+        &self,
+        id: HeartbeatId,
+        stored: &StoredRecord,
+    ) -> Result<(), RecordParseError> {
+        let beat = HeartbeatRecord::parse(&stored.value)?;
         let now = self.clock.now();
         let at = now.saturating_sub(stored.age);
         let mut state = self.state();
@@ -380,7 +385,7 @@ impl Cache {
         waiting.sort_unstable();
         drop(state);
         for key in waiting {
-            self.sink.send(BackendEvent::Turn { key });
+            self.sink.send(BackendEvent::MayBeFree { key });
         }
         Ok(())
     }
@@ -391,7 +396,7 @@ impl Cache {
         let mut state = self.state();
         // Longer than the pause between two looks of a waiter.
         let until = now.saturating_add(UNUSED * 3);
-        if state.watches.want(&Name::Heartbeat(id), now, until) {
+        if state.watches.want(&RecordName::Heartbeat(id), now, until) {
             self.watches.notify_one();
         }
     }
@@ -406,7 +411,7 @@ impl Cache {
         let Some(lock) = locks.get(key) else {
             return;
         };
-        let name = Name::Lock(key.clone());
+        let name = RecordName::Lock(key.clone());
         let is_urgent = lock.is_used_again || lock.own.iter().any(OwnClaim::is_place);
         let from = if is_urgent {
             now
@@ -423,7 +428,7 @@ impl Cache {
         }
     }
 
-    fn is_wanted(&self, name: &Name) -> bool {
+    fn is_wanted(&self, name: &RecordName) -> bool {
         self.state().watches.is_wanted(name)
     }
 
@@ -433,7 +438,7 @@ impl Cache {
 }
 
 impl Watcher for Cache {
-    async fn next_watch(&self) -> Watch {
+    async fn next_watch(&self) -> WatchCommand {
         loop {
             // A notification since the last one is kept, so none is missed.
             let changed = self.watches.notified();
@@ -442,9 +447,9 @@ impl Watcher for Cache {
                 match state.watches.take(self.clock.now()) {
                     Some((name, true)) => {
                         let version = state.version(&name);
-                        return Watch::Begin(name, version);
+                        return WatchCommand::Begin(name, version);
                     }
-                    Some((name, false)) => return Watch::End(name),
+                    Some((name, false)) => return WatchCommand::End(name),
                     None => state.watches.next(),
                 }
             };
@@ -458,10 +463,10 @@ impl Watcher for Cache {
         }
     }
 
-    fn changed(&self, name: &Name, stored: Option<Stored>, wall: i64) {
+    fn changed(&self, name: &RecordName, stored: Option<StoredRecord>, wall: i64) {
         let key = match (name, &stored) {
-            (Name::Lock(key), _) => key,
-            (Name::Heartbeat(id), Some(stored)) if self.is_wanted(name) => {
+            (RecordName::Lock(key), _) => key,
+            (RecordName::Heartbeat(id), Some(stored)) if self.is_wanted(name) => {
                 if let Err(error) = self.saw_heartbeat(*id, stored) {
                     tracing::debug!(%error, "a heartbeat cannot be read");
                 }
@@ -475,7 +480,7 @@ impl Watcher for Cache {
         let Ok(known) = known else {
             // The next call reads the record, and reports the error.
             self.invalidate(key);
-            self.sink.send(BackendEvent::Turn { key: key.clone() });
+            self.sink.send(BackendEvent::MayBeFree { key: key.clone() });
             return;
         };
         let now = self.clock.now();
@@ -508,10 +513,10 @@ impl Watcher for Cache {
 }
 
 impl Snapshot {
-    pub(super) fn parse(key: &Key, stored: &Stored) -> Result<Self, Unreadable> {
-        let record = Record::parse(&stored.value)?;
+    pub(super) fn parse(key: &Key, stored: &StoredRecord) -> Result<Self, RecordParseError> {
+        let record = LockRecord::parse(&stored.value)?;
         if record.key != key.as_str() {
-            return Err(Unreadable::OtherKey(record.key));
+            return Err(RecordParseError::OtherKey(record.key));
         }
         Ok(Self {
             record,
@@ -524,9 +529,9 @@ impl Moment {
     const fn view<'a>(
         self,
         seen: &'a Observations<HoldId, u64>,
-        heartbeats: &'a Heartbeats,
-    ) -> View<'a> {
-        View {
+        heartbeats: &'a HeartbeatTable,
+    ) -> UpdateContext<'a> {
+        UpdateContext {
             now: self.now,
             wall: self.wall,
             seen,

@@ -9,11 +9,11 @@ use parking_lot::Mutex;
 use pawl_kit::clock::Clock;
 use pawl_lock::{
     BackendError, Instant,
-    record::{Floor, Form as _, Version},
+    record::{FloorRecord, RecordCodec as _, RecordVersion},
 };
 
 use super::{
-    store::{Name, Put, Store, Written},
+    store::{ConditionalWrite, RecordName, Store, WriteResult},
     unreadable,
 };
 
@@ -45,14 +45,14 @@ impl KnownFloor {
     pub(crate) async fn read(
         &self,
         store: &impl Store,
-    ) -> Result<(u64, Option<Version>), BackendError> {
+    ) -> Result<(u64, Option<RecordVersion>), BackendError> {
         let until = self.clock.now().saturating_add(validity(store));
-        let stored = store.read(&Name::Floor).await?;
+        let stored = store.read(&RecordName::Floor).await?;
         let floor = stored
             .as_ref()
-            .map(|stored| Floor::parse(&stored.value))
+            .map(|stored| FloorRecord::parse(&stored.value))
             .transpose();
-        let floor = floor.map_err(|why| unreadable(store, &Name::Floor, &why))?;
+        let floor = floor.map_err(|why| unreadable(store, &RecordName::Floor, &why))?;
         let token = floor.map_or(0, |floor| floor.token);
         *self.known.lock() = (token, until);
         Ok((token, stored.map(|stored| stored.version)))
@@ -62,13 +62,13 @@ impl KnownFloor {
     pub(crate) async fn raise(&self, store: &impl Store, token: u64) -> Result<bool, BackendError> {
         let (known, version) = self.read(store).await?;
         if known < token {
-            let put = Put::of(
-                &Name::Floor,
-                Floor::at(token).value(),
+            let put = ConditionalWrite::of(
+                &RecordName::Floor,
+                FloorRecord::at(token).encode(),
                 version.as_ref(),
                 known,
             );
-            if !matches!(store.write(put).await?, Written::Done(_)) {
+            if !matches!(store.write(put).await?, WriteResult::Done(_)) {
                 return Ok(false);
             }
         }

@@ -4,23 +4,23 @@ use std::{sync::Arc, time::Duration};
 
 use pawl_lock::{
     BackendError, Instant,
-    backend::{RenewRequest, Renewed},
-    record::{Form as _, heartbeat::Beat},
+    backend::{RenewRequest, RenewResponse},
+    record::{RecordCodec as _, heartbeat::HeartbeatRecord},
 };
 
 use super::{
-    Recorded,
-    store::{Name, Put, Store, Written},
+    CasBackend,
+    store::{ConditionalWrite, RecordName, Store, WriteResult},
 };
 
 /// The most beats in a ttl. Renewals in between rely on the last one.
 const BEATS: u32 = 10;
 
-impl<S: Store> Recorded<S> {
+impl<S: Store> CasBackend<S> {
     pub(super) async fn renew_claim(
         &self,
         request: &RenewRequest,
-    ) -> Result<Renewed, BackendError> {
+    ) -> Result<RenewResponse, BackendError> {
         let (key, hold) = (&request.key, request.hold);
         let ttl = request.ttl.as_duration();
         let asked = self.now();
@@ -34,7 +34,7 @@ impl<S: Store> Recorded<S> {
                 // The heartbeat may have ended meanwhile, and the beat belong to the next one.
 && self.cache.heartbeat_of(request).is_some()
             {
-                return Ok(Renewed::Extended {
+                return Ok(RenewResponse::Extended {
                     wanted: self.cache.wanted(key, request.mode, self.moment(0)),
                     token: None,
                     valid_for: Some(ttl.saturating_sub(asked.saturating_since(sent))),
@@ -47,9 +47,9 @@ impl<S: Store> Recorded<S> {
         }
         let (renewed, revision) = self.change(key, |draft| draft.renew(request)).await?;
         match renewed {
-            Renewed::NotOwner if S::IS_LOCAL => self.cache.leaves(key, hold),
-            Renewed::NotOwner => self.cache.releases(key, hold),
-            Renewed::Extended { .. } => self.cache.renewed(key, hold, revision),
+            RenewResponse::NotOwner if S::IS_LOCAL => self.cache.leaves(key, hold),
+            RenewResponse::NotOwner => self.cache.releases(key, hold),
+            RenewResponse::Extended { .. } => self.cache.renewed(key, hold, revision),
         }
         Ok(renewed)
     }
@@ -57,7 +57,7 @@ impl<S: Store> Recorded<S> {
     /// Reads the record if the server has not shown it for three fifths of the ttl. Somebody may have deleted it, and the watch may
     /// have missed that.
     async fn read_if_old(&self, request: &RenewRequest) -> Result<(), BackendError> {
-        let name = Name::Lock(request.key.clone());
+        let name = RecordName::Lock(request.key.clone());
         let since = if self.store.misses_no_change(&name) {
             Instant::default()
         } else {
@@ -84,7 +84,7 @@ impl<S: Store> Recorded<S> {
         }
         let mut is_alive = true;
         while is_alive {
-            let (now, wall) = (self.now(), self.store.wall());
+            let (now, wall) = (self.now(), self.store.wall_clock_ms());
             let random = (self.cache.random)();
             let next = self
                 .cache
@@ -92,26 +92,26 @@ impl<S: Store> Recorded<S> {
             let Some(next) = next else {
                 return Ok(None);
             };
-            let name = Name::Heartbeat(next.id);
-            let put = Put {
+            let name = RecordName::Heartbeat(next.id);
+            let put = ConditionalWrite {
                 name: &name,
-                value: next.beat.value(),
+                value: next.beat.encode(),
                 version: next.version.as_ref(),
                 floor: self.store.floor().await?,
                 is_grant: true,
                 lock: None,
             };
             let current = match self.store.write(put).await? {
-                Written::Done(version) => {
+                WriteResult::Done(version) => {
                     self.cache
                         .heartbeats(|heartbeats| heartbeats.beaten(&next, version, now));
                     return Ok(Some(now));
                 }
-                Written::Found(current) => current,
-                Written::Changed => self.store.read(&name).await?,
+                WriteResult::Found(current) => current,
+                WriteResult::Changed => self.store.read(&name).await?,
             };
             let found = current.and_then(|stored| {
-                let beat = Beat::parse(&stored.value).ok()?;
+                let beat = HeartbeatRecord::parse(&stored.value).ok()?;
                 Some((beat, stored.version))
             });
             is_alive = self

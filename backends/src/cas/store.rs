@@ -4,8 +4,8 @@ use std::{future::Future, time::Duration};
 
 use pawl_lock::{
     BackendError, Instant, Key, Ttl,
-    backend::{Finding, Profile},
-    record::{Fence, Form as _, Record, Version, heartbeat::HeartbeatId},
+    backend::{BackendProfile, Finding},
+    record::{FenceRecord, LockRecord, RecordCodec as _, RecordVersion, heartbeat::HeartbeatId},
 };
 use sha2::{Digest as _, Sha256};
 
@@ -22,7 +22,7 @@ pub(super) const PACE: Duration = Duration::from_millis(125);
 
 /// The name of a record within its scope.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
-pub enum Name {
+pub enum RecordName {
     /// The holders and waiters of a key.
     Lock(Key),
     /// The highest token that was presented for a key.
@@ -35,7 +35,7 @@ pub enum Name {
     Floor,
 }
 
-impl Name {
+impl RecordName {
     /// A name that every server accepts: at most 67 bytes of `[a-z0-9.-]`, such as `report-daily-<hash>`.
     ///
     /// It does not identify the key. The record contains the key, so two keys with one hash are refused, not shared.
@@ -63,8 +63,8 @@ impl Name {
     pub(crate) fn of_short(scope: &Scope, short: &str, value: &[u8]) -> Option<Self> {
         let name = match short.split_once('.') {
             Some(("heartbeat", id)) => Self::Heartbeat(id.parse().ok()?),
-            Some(_) => Self::Fence(Key::try_new(&Fence::parse(value).ok()?.key).ok()?),
-            None => Self::Lock(Key::try_new(&Record::parse(value).ok()?.key).ok()?),
+            Some(_) => Self::Fence(Key::try_new(&FenceRecord::parse(value).ok()?.key).ok()?),
+            None => Self::Lock(Key::try_new(&LockRecord::parse(value).ok()?.key).ok()?),
         };
         (name.short(scope) == short).then_some(name)
     }
@@ -81,24 +81,24 @@ pub(crate) fn hash(text: &str) -> String {
 
 /// A part of the records of a scope.
 #[derive(Default, Debug)]
-pub struct Page {
-    pub(crate) records: Vec<(Name, Stored)>,
+pub struct RecordPage {
+    pub(crate) records: Vec<(RecordName, StoredRecord)>,
     /// Where the next page begins, in the store's own notation; `None` after the last one.
     pub(crate) next: Option<String>,
 }
 
 /// A record as the server has it.
 #[derive(Clone, Debug)]
-pub struct Stored {
+pub struct StoredRecord {
     pub(crate) value: Vec<u8>,
-    pub(crate) version: Version,
+    pub(crate) version: RecordVersion,
     /// For how long it has been unchanged at least, by the server's clock. Zero if the server has no clock to rely on.
     pub(crate) age: Duration,
 }
 
-impl Stored {
+impl StoredRecord {
     /// A record of a server without a clock to rely on.
-    pub(crate) const fn new(value: Vec<u8>, version: Version) -> Self {
+    pub(crate) const fn new(value: Vec<u8>, version: RecordVersion) -> Self {
         Self {
             value,
             version,
@@ -109,25 +109,25 @@ impl Stored {
 
 /// A write that takes effect only if the record still has its version.
 #[derive(Debug)]
-pub struct Put<'a> {
-    pub(crate) name: &'a Name,
+pub struct ConditionalWrite<'a> {
+    pub(crate) name: &'a RecordName,
     pub(crate) value: Vec<u8>,
     /// `None` if the record must not exist.
-    pub(crate) version: Option<&'a Version>,
+    pub(crate) version: Option<&'a RecordVersion>,
     /// The value of [`Store::floor`] when the write was decided.
     pub(crate) floor: u64,
     /// Whether a hold is granted or extended by it.
     pub(crate) is_grant: bool,
     /// The record, if it is that of a lock.
-    pub(crate) lock: Option<&'a Record>,
+    pub(crate) lock: Option<&'a LockRecord>,
 }
 
-impl<'a> Put<'a> {
+impl<'a> ConditionalWrite<'a> {
     /// The write of a record that is not that of a lock, and extends no hold.
     pub(super) const fn of(
-        name: &'a Name,
+        name: &'a RecordName,
         value: Vec<u8>,
-        version: Option<&'a Version>,
+        version: Option<&'a RecordVersion>,
         floor: u64,
     ) -> Self {
         Self {
@@ -143,31 +143,31 @@ impl<'a> Put<'a> {
 
 /// The outcome of a write that was answered.
 #[derive(Debug)]
-pub enum Written {
+pub enum WriteResult {
     /// It took effect.
-    Done(Version),
+    Done(RecordVersion),
     /// The record has another version, this one, or is gone.
-    Found(Option<Stored>),
+    Found(Option<StoredRecord>),
     /// The record has another version, or the floor has risen.
     Changed,
 }
 
 /// A change of the watched records.
 #[derive(Debug)]
-pub enum Watch {
+pub enum WatchCommand {
     /// Report the changes of this record after this version. Without one, read the record first and report it.
-    Begin(Name, Option<Version>),
+    Begin(RecordName, Option<RecordVersion>),
     /// Report no more changes of it.
-    End(Name),
+    End(RecordName),
 }
 
 /// The consumer of [`Store::watch`]. It chooses the records to watch, and receives their changes.
 pub trait Watcher: Sync {
     /// Waits for the next watch to start or stop. Cancel safe.
-    fn next_watch(&self) -> impl Future<Output = Watch> + Send;
+    fn next_watch(&self) -> impl Future<Output = WatchCommand> + Send;
 
-    /// Reports a record's new value, or `None` if it was deleted. `wall` is [`Store::wall`].
-    fn changed(&self, name: &Name, stored: Option<Stored>, wall: i64);
+    /// Reports a record's new value, or `None` if it was deleted. `wall` is [`Store::wall_clock_ms`].
+    fn changed(&self, name: &RecordName, stored: Option<StoredRecord>, wall: i64);
 
     /// Reports that all watches ended and changes may have been missed. They are requested again.
     fn forget(&self);
@@ -190,7 +190,7 @@ pub trait Watcher: Sync {
 /// * Errors say whether the call may have taken effect.
 pub trait Store: Send + Sync + 'static {
     /// The backend's properties.
-    const PROFILE: Profile;
+    const PROFILE: BackendProfile;
     /// Whether the records are in this process. Then each renewal writes the record of its key, instead of a heartbeat, and all changes are
     /// reported without a watch.
     const IS_LOCAL: bool = false;
@@ -216,22 +216,25 @@ pub trait Store: Send + Sync + 'static {
 
     /// Whether a watch reports each change of this record, or else its own end by [`Watcher::forget`]. Otherwise the record of a hold
     /// is read now and then.
-    fn misses_no_change(&self, name: &Name) -> bool {
+    fn misses_no_change(&self, name: &RecordName) -> bool {
         let _ = name;
         false
     }
 
     /// The command with which an administrator removes a record.
-    fn removal(&self, name: &Name) -> String;
+    fn removal(&self, name: &RecordName) -> String;
 
     /// Reads a record; `None` if it does not exist.
     fn read(
         &self,
-        name: &Name,
-    ) -> impl Future<Output = Result<Option<Stored>, BackendError>> + Send;
+        name: &RecordName,
+    ) -> impl Future<Output = Result<Option<StoredRecord>, BackendError>> + Send;
 
     /// Writes a record.
-    fn write(&self, put: Put<'_>) -> impl Future<Output = Result<Written, BackendError>> + Send;
+    fn write(
+        &self,
+        put: ConditionalWrite<'_>,
+    ) -> impl Future<Output = Result<WriteResult, BackendError>> + Send;
 
     /// The highest token of deleted records. A write that was decided on a lower one has no effect, or the store
     /// deletes only what every process knows of ([`super::floor`]).
@@ -239,19 +242,21 @@ pub trait Store: Send + Sync + 'static {
 
     /// The [server's wall clock](super::server_clock) in milliseconds since 1970. It is known once
     /// [`Store::floor`] or any request has succeeded.
-    fn wall(&self) -> i64;
+    fn wall_clock_ms(&self) -> i64;
 
     /// Reports the changes of the records that [`Watcher::next_watch`] names to [`Watcher::changed`]. Ends only when it is dropped.
     fn watch(&self, watcher: &impl Watcher) -> impl Future<Output = ()> + Send;
 
-    /// Reads the first page of the records, or the one that [`Page::next`] names.
-    fn list(&self, from: Option<String>)
-    -> impl Future<Output = Result<Page, BackendError>> + Send;
+    /// Reads the first page of the records, or the one that [`RecordPage::next`] names.
+    fn list(
+        &self,
+        from: Option<String>,
+    ) -> impl Future<Output = Result<RecordPage, BackendError>> + Send;
 
     /// Raises the floor to `floor`, and then deletes the records that still have these versions.
     fn delete(
         &self,
-        records: Vec<(Name, Version)>,
+        records: Vec<(RecordName, RecordVersion)>,
         floor: u64,
     ) -> impl Future<Output = Result<(), BackendError>> + Send;
 
@@ -268,8 +273,8 @@ pub trait Store: Send + Sync + 'static {
     /// Closes the connections, unless they close by themselves without calls. [`Store::watch`] is dropped until the next call.
     fn disconnect(&self) {}
 
-    /// See [`pawl_lock::Backend::set_times`].
-    fn set_times(&self, ttl: Ttl, max_ttl: Ttl) {
+    /// See [`pawl_lock::Backend::set_ttls`].
+    fn set_ttls(&self, ttl: Ttl, max_ttl: Ttl) {
         let _ = (ttl, max_ttl);
     }
 }
@@ -285,13 +290,13 @@ mod tests {
         #[test]
         fn short_names_differ_and_are_parts_of_a_host_name((one, other) in odd_keys()) {
             let scope = Scope::with_prefix("s").unwrap();
-            let mut record = Record::default();
+            let mut record = LockRecord::default();
             record.key = one.to_string();
-            let (one, other) = (Name::Lock(one), Name::Lock(other).short(&scope));
+            let (one, other) = (RecordName::Lock(one), RecordName::Lock(other).short(&scope));
             let short = one.short(&scope);
             prop_assert!(pawl_crds::is_policy_name(&short), "{short}");
-            prop_assert_eq!(Name::of_short(&scope, &short, &record.value()), Some(one));
-            prop_assert_eq!(Name::of_short(&scope, &other, &record.value()), None);
+            prop_assert_eq!(RecordName::of_short(&scope, &short, &record.encode()), Some(one));
+            prop_assert_eq!(RecordName::of_short(&scope, &other, &record.encode()), None);
         }
     }
 }

@@ -7,14 +7,16 @@ use std::time::Duration;
 
 use pawl_lock::{
     BackendError,
-    record::{Fence, Form as _, Sweep, Version, heartbeat::Beat},
+    record::{
+        FenceRecord, RecordCodec as _, RecordVersion, SweepRecord, heartbeat::HeartbeatRecord,
+    },
 };
 use tokio::time::{Instant, timeout_at};
 
 use super::{
-    Recorded,
+    CasBackend,
     cache::Snapshot,
-    store::{Name, Put, Store, Stored, Written},
+    store::{ConditionalWrite, RecordName, Store, StoredRecord, WriteResult},
 };
 
 /// How long the record of a silent heartbeat stays: longer than any ttl.
@@ -26,7 +28,7 @@ const MARK_GRACE_MS: i64 = 60_000;
 /// How many records are collected before they are deleted.
 const BATCH: usize = 10_000;
 
-impl<S: Store> Recorded<S> {
+impl<S: Store> CasBackend<S> {
     /// Sweeps after each half of the time that unused records stay, and a random part. Does not end.
     pub(super) async fn keep_swept(&self) {
         loop {
@@ -45,12 +47,13 @@ impl<S: Store> Recorded<S> {
 
     /// Sweeps, unless another sidecar did so a short while ago.
     async fn sweep_if_due(&self) -> Result<(), BackendError> {
-        let last = self.store.read(&Name::Sweep).await?;
+        let last = self.store.read(&RecordName::Sweep).await?;
         // A record that cannot be read is left alone.
-        let is_due = |last: &Stored| {
-            Sweep::parse(&last.value).is_ok_and(|last| {
+        let is_due = |last: &StoredRecord| {
+            SweepRecord::parse(&last.value).is_ok_and(|last| {
                 // A time in the future counts too, or one wrong clock would stop all sweeps.
-                let distance = Duration::from_millis(self.store.wall().abs_diff(last.written_ms));
+                let distance =
+                    Duration::from_millis(self.store.wall_clock_ms().abs_diff(last.written_ms));
                 distance > self.store.unused_after() / 2
             })
         };
@@ -58,20 +61,20 @@ impl<S: Store> Recorded<S> {
             return Ok(());
         }
         let floor = self.store.floor().await?;
-        let put = Put::of(
-            &Name::Sweep,
-            Sweep::at(self.store.wall()).value(),
+        let put = ConditionalWrite::of(
+            &RecordName::Sweep,
+            SweepRecord::at(self.store.wall_clock_ms()).encode(),
             last.as_ref().map(|last| &last.version),
             floor,
         );
-        if let Written::Done(_) = self.store.write(put).await? {
+        if let WriteResult::Done(_) = self.store.write(put).await? {
             self.sweep().await?;
         }
         Ok(())
     }
 
     fn is_older(&self, written_ms: i64, age: Duration) -> bool {
-        let passed = self.store.wall().saturating_sub(written_ms);
+        let passed = self.store.wall_clock_ms().saturating_sub(written_ms);
         Duration::from_millis(u64::try_from(passed).unwrap_or(0)) > age
     }
 
@@ -98,21 +101,27 @@ impl<S: Store> Recorded<S> {
     }
 
     /// The version of a record that nobody uses, and the floor that its deletion needs.
-    async fn unused(&self, name: &Name, stored: Stored) -> Option<(Version, u64)> {
+    async fn unused(
+        &self,
+        name: &RecordName,
+        stored: StoredRecord,
+    ) -> Option<(RecordVersion, u64)> {
         // A record that cannot be read is left alone.
         match name {
-            Name::Lock(key) => {
+            RecordName::Lock(key) => {
                 let known = Snapshot::parse(key, &stored).ok()?;
                 if !self.is_older(known.record.written_ms, self.store.unused_after()) {
                     return None;
                 }
                 if known.record.claims.is_empty() {
-                    let is_marked = known.record.is_marked(self.store.wall() - MARK_GRACE_MS);
+                    let is_marked = known
+                        .record
+                        .is_marked(self.store.wall_clock_ms() - MARK_GRACE_MS);
                     return (!is_marked).then_some((known.version, known.record.floor()));
                 }
                 // Claims may be left of sidecars that ended. They end when they were seen unchanged for their time.
                 let tidied = self.change(key, |draft| {
-                    draft.end_silent();
+                    draft.remove_expired();
                     Ok(())
                 });
                 if let Err(error) = tidied.await {
@@ -120,17 +129,17 @@ impl<S: Store> Recorded<S> {
                 }
                 None
             }
-            Name::Heartbeat(_) => {
-                let beat = Beat::parse(&stored.value).ok()?;
+            RecordName::Heartbeat(_) => {
+                let beat = HeartbeatRecord::parse(&stored.value).ok()?;
                 self.is_older(beat.written_ms, SILENT)
                     .then_some((stored.version, 0))
             }
-            Name::Fence(_) => {
-                let fence = Fence::parse(&stored.value).ok()?;
+            RecordName::Fence(_) => {
+                let fence = FenceRecord::parse(&stored.value).ok()?;
                 self.is_older(fence.written_ms, FENCED)
                     .then_some((stored.version, 0))
             }
-            Name::Sweep | Name::Floor => None,
+            RecordName::Sweep | RecordName::Floor => None,
         }
     }
 }

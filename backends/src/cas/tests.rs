@@ -18,9 +18,9 @@ use std::{
 use parking_lot::Mutex;
 use pawl_lock::{
     Backend as _, FencingToken, Key, Owner, Ttl,
-    backend::FenceVerdict,
-    lease::{Mode, Order, Renew},
-    slot::{Backoff, Event, NewWaiter, Terms, WaiterId},
+    backend::FenceResult,
+    lease::{LockMode, QueueOrder, RenewMode},
+    slot::{Backoff, NewWaiter, SlotConfig, SlotEvent, WaiterId},
 };
 use tokio::{
     sync::oneshot,
@@ -40,7 +40,7 @@ mod world;
 #[derive(Clone, Debug)]
 struct Belief {
     key: usize,
-    mode: Mode,
+    mode: LockMode,
     token: u64,
     asked: Instant,
     granted: Instant,
@@ -68,9 +68,13 @@ impl Belief {
     }
 }
 
-fn terms() -> Terms {
-    Terms {
-        order: if chance(60) { Order::Fifo } else { Order::Any },
+fn terms() -> SlotConfig {
+    SlotConfig {
+        order: if chance(60) {
+            QueueOrder::Fifo
+        } else {
+            QueueOrder::Any
+        },
         lock_delay: millis(if chance(30) { 700 } else { 0 }),
         retain: millis(if chance(50) { 300 } else { 0 }),
         idle: None,
@@ -80,7 +84,7 @@ fn terms() -> Terms {
             factor: 2,
             is_jittered: true,
         },
-        poll: millis(350),
+        poll_interval: millis(350),
         call_timeout: millis(500),
     }
 }
@@ -88,10 +92,10 @@ fn terms() -> Terms {
 fn acquire(waiter: u64, ttl: u64, wait_until: pawl_lock::Instant) -> NewWaiter {
     NewWaiter {
         waiter: WaiterId(waiter),
-        mode: Mode::Exclusive,
+        mode: LockMode::Exclusive,
         ttl: Ttl::try_new(millis(ttl)).unwrap(),
         wait_until,
-        renew: Renew::Auto,
+        renew: RenewMode::Auto,
         max_hold: Duration::from_secs(20),
         is_attached: false,
         owner: Owner::try_new("app").unwrap(),
@@ -111,10 +115,10 @@ async fn apply(sidecar: Shared, keys: Vec<Key>, log: Arc<Log>, is_slow: bool, st
         let waiter = log.waiters.fetch_add(1, Ordering::Relaxed);
         let mut acquire = acquire(waiter, if chance(70) { 1_000 } else { 2_000 }, wait_until);
         if chance(30) {
-            acquire.mode = Mode::Shared;
+            acquire.mode = LockMode::Shared;
         }
         if chance(25) {
-            acquire.renew = Renew::Manual;
+            acquire.renew = RenewMode::Manual;
         }
         let (asked, mode) = (Instant::now(), acquire.mode);
         let (answer, answered) = oneshot::channel();
@@ -128,7 +132,7 @@ async fn apply(sidecar: Shared, keys: Vec<Key>, log: Arc<Log>, is_slow: bool, st
             Ok(Ok(Some(grant))) => grant,
             Ok(_) => continue,
             Err(_) => {
-                let cancel = Event::Cancel(WaiterId(waiter));
+                let cancel = SlotEvent::Cancel(WaiterId(waiter));
                 sidecar.tell(&keys[key], Message::Event(cancel));
                 continue;
             }
@@ -175,7 +179,7 @@ async fn apply(sidecar: Shared, keys: Vec<Key>, log: Arc<Log>, is_slow: bool, st
         // Some forget to release.
         if chance(90) {
             log.beliefs.lock()[index].ended = Some(Instant::now());
-            let release = Event::Release {
+            let release = SlotEvent::Release {
                 lease: grant.lease,
                 confirm: chance(30),
             };
@@ -187,7 +191,7 @@ async fn apply(sidecar: Shared, keys: Vec<Key>, log: Arc<Log>, is_slow: bool, st
 async fn present(sidecar: &Sidecar, name: &Key, key: usize, token: FencingToken, log: &Log) {
     let asked = Instant::now();
     let verdict = timeout(millis(800), sidecar.backend.fence(name, token)).await;
-    if let Ok(Ok(FenceVerdict::Newest)) = verdict {
+    if let Ok(Ok(FenceResult::Newest)) = verdict {
         let accepted = (key, token.get(), asked, Instant::now());
         log.accepted.lock().push(accepted);
     }
@@ -229,7 +233,7 @@ async fn disturb(
     world: Arc<World>,
     sidecars: Vec<Shared>,
     keys: Vec<Key>,
-    terms: Terms,
+    terms: SlotConfig,
     holders: Holders,
     stop: Instant,
 ) {
@@ -266,7 +270,7 @@ fn start(
     world: &Arc<World>,
     number: usize,
     keys: &[Key],
-    terms: &Terms,
+    terms: &SlotConfig,
     holders: &Holders,
 ) -> Arc<Sidecar> {
     let process = Process::new(world, number);
@@ -375,7 +379,7 @@ fn guards_are_strict(accepted: &[Accepted]) -> Result<(), String> {
 async fn every_key_is_free(
     world: &Arc<World>,
     keys: &[Key],
-    terms: &Terms,
+    terms: &SlotConfig,
     beliefs: &[Belief],
 ) -> Result<(), String> {
     sleep(Duration::from_secs(22)).await;

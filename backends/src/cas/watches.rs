@@ -2,9 +2,9 @@
 
 use std::collections::{BTreeSet, HashMap};
 
-use pawl_lock::{BackendError, Instant, backend::Category};
+use pawl_lock::{BackendError, Instant, backend::ErrorCategory};
 
-use super::store::Name;
+use super::store::RecordName;
 use crate::connection::backoff;
 
 /// Waits before a watch that ended begins again.
@@ -12,7 +12,7 @@ pub(crate) async fn pause(failures: &mut u32, ended: Result<(), BackendError>) {
     let error = ended
         .inspect_err(|error| tracing::debug!(%error, "a watch broke"))
         .err();
-    let category = error.map_or(Category::Connection, |error| error.category());
+    let category = error.map_or(ErrorCategory::Connection, |error| error.category());
     tokio::time::sleep(backoff::after(*failures, category)).await;
     *failures = failures.saturating_add(1);
 }
@@ -20,9 +20,9 @@ pub(crate) async fn pause(failures: &mut u32, ended: Result<(), BackendError>) {
 /// The records that are watched, or will be.
 #[derive(Default, Debug)]
 pub(super) struct Watches {
-    wanted: HashMap<Name, Wanted>,
+    wanted: HashMap<RecordName, Wanted>,
     /// When each of them is looked at next.
-    due: BTreeSet<(Instant, Name)>,
+    due: BTreeSet<(Instant, RecordName)>,
 }
 
 #[derive(Debug)]
@@ -37,7 +37,7 @@ pub(super) const NEVER: Instant = Instant::from_nanos(u64::MAX);
 
 impl Watches {
     /// Has a record watched from `from` to `until`. Answers whether the next look is earlier than planned.
-    pub(super) fn want(&mut self, name: &Name, from: Instant, until: Instant) -> bool {
+    pub(super) fn want(&mut self, name: &RecordName, from: Instant, until: Instant) -> bool {
         let wanted = self.wanted.entry(name.clone()).or_insert(Wanted {
             is_watched: false,
             until,
@@ -56,11 +56,11 @@ impl Watches {
         is_next
     }
 
-    pub(super) fn is_wanted(&self, name: &Name) -> bool {
+    pub(super) fn is_wanted(&self, name: &RecordName) -> bool {
         self.wanted.contains_key(name)
     }
 
-    pub(super) fn is_watched(&self, name: &Name) -> bool {
+    pub(super) fn is_watched(&self, name: &RecordName) -> bool {
         self.wanted
             .get(name)
             .is_some_and(|wanted| wanted.is_watched)
@@ -72,7 +72,7 @@ impl Watches {
     }
 
     /// Takes a watch that begins (true) or ends at `now`.
-    pub(super) fn take(&mut self, now: Instant) -> Option<(Name, bool)> {
+    pub(super) fn take(&mut self, now: Instant) -> Option<(RecordName, bool)> {
         while self.next().is_some_and(|at| at <= now) {
             let (_, name) = self.due.pop_first()?;
             let Some(wanted) = self.wanted.get_mut(&name) else {
@@ -115,7 +115,7 @@ mod tests {
     #[test]
     fn a_watch_begins_after_a_moment_and_ends_a_while_after_the_last_use() {
         let mut watches = Watches::default();
-        let name = Name::Lock(Key::try_new("k").unwrap());
+        let name = RecordName::Lock(Key::try_new("k").unwrap());
         assert!(watches.want(&name, at(20), NEVER));
         // It was not used for long enough.
         assert!(!watches.want(&name, at(20), at(10)));

@@ -3,7 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use pawl_kit::secrets::Fingerprint;
-use pawl_lock::backend::Category;
+use pawl_lock::backend::ErrorCategory;
 use rand::RngExt as _;
 use tokio::time::sleep;
 
@@ -22,7 +22,7 @@ const READ_AGAIN: Duration = Duration::from_millis(250);
 const SHORT_LIVED: Duration = Duration::from_millis(100);
 
 /// The pause after failure number `failures`, counted from 0.
-pub(crate) fn after(failures: u32, category: Category) -> Duration {
+pub(crate) fn after(failures: u32, category: ErrorCategory) -> Duration {
     if is_configured(category) {
         return CONFIG / 2 + jitter(CONFIG / 2);
     }
@@ -47,10 +47,10 @@ pub(crate) async fn until_changed(
 }
 
 /// Whether only a change of the configuration helps.
-pub(crate) const fn is_configured(category: Category) -> bool {
+pub(crate) const fn is_configured(category: ErrorCategory) -> bool {
     matches!(
         category,
-        Category::Config | Category::Tls | Category::Unsafe
+        ErrorCategory::Config | ErrorCategory::Tls | ErrorCategory::Unsafe
     )
 }
 
@@ -67,17 +67,18 @@ mod tests {
     fn the_backoff_grows_to_its_bound_and_is_jittered() {
         let longest = |failures| {
             (0..200)
-                .map(|_| after(failures, Category::Connection))
+                .map(|_| after(failures, ErrorCategory::Connection))
                 .max()
                 .unwrap_or_default()
         };
         assert!(longest(0) <= FIRST);
         assert!(longest(3) > FIRST && longest(3) <= FIRST * 8);
         assert!(longest(u32::MAX) <= LAST && longest(u32::MAX) > LAST / 2);
-        let spread: std::collections::HashSet<Duration> =
-            (0..50).map(|_| after(9, Category::Connection)).collect();
+        let spread: std::collections::HashSet<Duration> = (0..50)
+            .map(|_| after(9, ErrorCategory::Connection))
+            .collect();
         assert!(spread.len() > 10);
-        assert!(after(0, Category::Config) >= CONFIG / 2);
-        assert!(after(99, Category::Tls) <= CONFIG);
+        assert!(after(0, ErrorCategory::Config) >= CONFIG / 2);
+        assert!(after(99, ErrorCategory::Tls) <= CONFIG);
     }
 }

@@ -17,12 +17,12 @@ use hyper_util::{
 use pawl_kit::tls::tls_reason_in;
 use pawl_lock::{
     BackendError,
-    backend::{Category, Outcome},
+    backend::{CallOutcome, ErrorCategory},
 };
 use tokio::time::timeout;
 use tower::BoxError;
 
-use super::link::Open;
+use super::manager::OpenConnection;
 
 /// The limit for a request. The calls for keys have shorter ones; background work has only this one.
 const MAX_CALL: Duration = Duration::from_secs(10);
@@ -31,14 +31,14 @@ const MAX_ANSWER: usize = 32 << 20;
 
 /// Sends a request with the client of a link, and reads the whole answer. The client is left unless it has proven to work.
 pub(crate) async fn exchange<C, B, E>(
-    client: &Open<C>,
+    client: &OpenConnection<C>,
     sent: impl Future<Output = Result<Response<B>, E>>,
 ) -> Result<Response<Bytes>, BoxError>
 where
     B: Body<Error: Into<BoxError>>,
     E: Into<BoxError>,
 {
-    let unproven = client.leave_on_drop();
+    let unproven = client.discard_on_drop();
     let answer = timeout(MAX_CALL, async {
         let (head, body) = sent.await.map_err(Into::into)?.into_parts();
         let body = Limited::new(body, MAX_ANSWER).collect().await?;
@@ -89,22 +89,22 @@ pub(crate) fn unanswered(
     let mut of_client = causes(error).filter_map(|cause| cause.downcast_ref::<legacy::Error>());
     let is_connect = of_client.any(legacy::Error::is_connect);
     let outcome = if is_connect {
-        Outcome::NotApplied
+        CallOutcome::NotApplied
     } else {
-        Outcome::Unknown
+        CallOutcome::Unknown
     };
     let cause = causes(error).last().unwrap_or(error);
     let (category, message) = match tls_reason_in(error) {
         Some(reason) => (
-            Category::Tls,
+            ErrorCategory::Tls,
             format!("{server} {} ({reason})", explain(reason)),
         ),
         None if is_connect => (
-            Category::Connection,
+            ErrorCategory::Connection,
             format!("{server} cannot be reached: {cause}"),
         ),
         None => (
-            Category::Connection,
+            ErrorCategory::Connection,
             format!("the connection to {server} broke: {cause}"),
         ),
     };

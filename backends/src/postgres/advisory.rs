@@ -4,7 +4,7 @@
 
 use std::{collections::HashMap, convert::Infallible, time::Duration};
 
-use pawl_lock::{BackendError, lease::Mode};
+use pawl_lock::{BackendError, lease::LockMode};
 use serde_json::{Value, json};
 use tokio::time::{sleep, timeout};
 
@@ -40,7 +40,7 @@ async fn follow_holds(connection: &Connection) -> Result<Infallible, BackendErro
         let changes = common.held.to_show(&shown, connection.max_locks, times);
         if !changes.is_empty() {
             let requests = changes.iter().map(|(_, (key, mode), is_shown)| {
-                json!({"key": stored(key), "shared": *mode == Mode::Shared, "shown": is_shown})
+                json!({"key": stored(key), "shared": *mode == LockMode::Shared, "shown": is_shown})
             });
             let requests: Value = requests.collect();
             let done: Vec<bool> = connection.for_all(Call::Show, &requests, &[]).await?;

@@ -5,10 +5,10 @@ use std::time::Duration;
 use pawl_lock::{
     BackendError, BackendToken, FencingToken, Instant, Key,
     backend::{
-        AbandonRequest, Acquired, Attempt, Busy, FenceVerdict, Granted, Holder, Inspection, Mark,
-        NewMark, ReleaseRequest, Released, Wanted,
+        AbandonRequest, AcquireRequest, AcquireResponse, BusyInfo, FenceResult, HoldGrant, Holder,
+        KeyInspection, Mark, NewMark, ReleaseRequest, ReleaseResponse, RemoteWaiter,
     },
-    lease::{Mode, Order},
+    lease::{LockMode, QueueOrder},
 };
 use serde::{Deserialize, de::DeserializeOwned};
 use serde_json::{Value, json};
@@ -88,12 +88,12 @@ impl Call {
 /// So a call that is sent late, for example by a process that was suspended, is refused.
 #[derive(Clone)]
 pub(super) struct Timed {
-    pub(super) request: Attempt,
+    pub(super) request: AcquireRequest,
     pub(super) not_after: Instant,
 }
 
 impl Timed {
-    pub(super) fn new(request: &Attempt, now: Instant) -> Self {
+    pub(super) fn new(request: &AcquireRequest, now: Instant) -> Self {
         Self {
             request: request.clone(),
             not_after: now.saturating_add(request.ttl.as_duration()),
@@ -102,8 +102,11 @@ impl Timed {
 
     /// Whether `acquire_free` may grant it.
     pub(super) fn is_first_exclusive(&self) -> bool {
-        let has_asked = self.request.place.is_some_and(|place| place.request > 0);
-        self.request.mode == Mode::Exclusive && !has_asked
+        let has_asked = self
+            .request
+            .queue_entry
+            .is_some_and(|place| place.sequence > 0);
+        self.request.mode == LockMode::Exclusive && !has_asked
     }
 }
 
@@ -142,18 +145,18 @@ impl Verdict {
         token.map_err(|_| Failure::Protocol("a token"))
     }
 
-    pub(super) fn wanted(&self) -> Option<Wanted> {
-        self.wanted.map(|(is_shared, age)| Wanted {
+    pub(super) fn wanted(&self) -> Option<RemoteWaiter> {
+        self.wanted.map(|(is_shared, age)| RemoteWaiter {
             mode: mode(is_shared),
             age: Duration::from_millis(age),
         })
     }
 
-    fn acquired(self, session: u64) -> Result<Acquired, Failure> {
+    fn acquired(self, session: u64) -> Result<AcquireResponse, Failure> {
         Ok(match (self.error, self.token()?) {
             (Some(Refused::Collision), _) => return Err(Failure::Collision),
             (Some(_), _) => return Err(Failure::Late),
-            (None, Some(token)) => Acquired::Granted(Granted {
+            (None, Some(token)) => AcquireResponse::Granted(HoldGrant {
                 token,
                 previous: self
                     .before
@@ -162,7 +165,7 @@ impl Verdict {
                 valid_for: None,
                 wanted: self.wanted(),
             }),
-            (None, None) => Acquired::Busy(Busy {
+            (None, None) => AcquireResponse::Busy(BusyInfo {
                 holder: self.holder.map(ShownHolder::read).transpose()?,
                 ahead: self.ahead,
                 retry_in: self.retry_ms.map(Duration::from_millis),
@@ -187,7 +190,7 @@ impl ShownHolder {
 }
 
 impl Connection {
-    pub(super) async fn acquire(&self, attempt: &Timed) -> Result<Acquired, BackendError> {
+    pub(super) async fn acquire(&self, attempt: &Timed) -> Result<AcquireResponse, BackendError> {
         let call = if attempt.is_first_exclusive() {
             Call::Acquire
         } else {
@@ -202,7 +205,7 @@ impl Connection {
     pub(super) async fn acquire_all(
         &self,
         attempts: &[Timed],
-    ) -> Result<Vec<Option<Acquired>>, BackendError> {
+    ) -> Result<Vec<Option<AcquireResponse>>, BackendError> {
         let requests = attempts.iter().map(|Timed { request, .. }| {
             json!({
                 "key": stored(&request.key), "hold": request.hold.to_string(), "ttl_ms": request.ttl.as_millis(),
@@ -229,17 +232,20 @@ impl Connection {
         &self,
         request: &ReleaseRequest,
         next: Option<&Timed>,
-    ) -> Result<Released, BackendError> {
+    ) -> Result<ReleaseResponse, BackendError> {
         let (sent, hold) = (self.common.now(), request.hold.to_string());
         let Some(next) = next else {
-            let more: [Param<'_>; 2] = [(&hold, Type::TEXT), (&millis(request.rest), Type::INT8)];
-            let (call, more) = if request.rest.is_zero() {
+            let more: [Param<'_>; 2] = [
+                (&hold, Type::TEXT),
+                (&millis(request.remaining_min_hold), Type::INT8),
+            ];
+            let (call, more) = if request.remaining_min_hold.is_zero() {
                 (Call::Release, &more[..1])
             } else {
                 (Call::Rest, &more[..])
             };
             let was_owner = self.for_key(call, &request.key, more).await?;
-            return Ok(Released {
+            return Ok(ReleaseResponse {
                 was_owner,
                 next: None,
             });
@@ -247,7 +253,7 @@ impl Connection {
         let both = self.request_hold(Call::ReleaseAndAcquire, next, Some(&hold));
         let (was_owner, verdict) = both.await?;
         let next = Some(self.acquired(verdict, sent)?);
-        Ok(Released { was_owner, next })
+        Ok(ReleaseResponse { was_owner, next })
     }
 
     /// Releases exclusive holds. Those without an answer must be released alone.
@@ -272,12 +278,12 @@ impl Connection {
         &self,
         key: &Key,
         token: FencingToken,
-    ) -> Result<FenceVerdict, BackendError> {
+    ) -> Result<FenceResult, BackendError> {
         let shown = token.get().cast_signed();
         let more: [Param<'_>; 1] = [(&shown, Type::INT8)];
         match FencingToken::try_new(self.for_key(Call::Fence, key, &more).await?) {
-            Ok(highest) if highest == token => Ok(FenceVerdict::Newest),
-            Ok(highest) => Ok(FenceVerdict::Stale { highest }),
+            Ok(highest) if highest == token => Ok(FenceResult::Newest),
+            Ok(highest) => Ok(FenceResult::Stale { highest }),
             Err(_) => Err(self.common.fail(Failure::Protocol("a fence's token"))),
         }
     }
@@ -303,11 +309,11 @@ impl Connection {
         }))
     }
 
-    pub(super) async fn inspect(&self, key: &Key) -> Result<Inspection, BackendError> {
+    pub(super) async fn inspect(&self, key: &Key) -> Result<KeyInspection, BackendError> {
         let (waiters, holders): (u32, Vec<_>) = self.for_key(Call::Inspect, key, &[]).await?;
         let holders: Result<_, _> = holders.into_iter().map(ShownHolder::read).collect();
         let holders = holders.map_err(|failure| self.common.fail(failure))?;
-        Ok(Inspection { holders, waiters })
+        Ok(KeyInspection { holders, waiters })
     }
 
     /// Makes a call whose first parameters are the scope and requests for several keys.
@@ -355,10 +361,16 @@ impl Connection {
             (&stored_owner(&request.owner), Type::TEXT),
             (&self.channel, Type::TEXT),
             (&self.server_clock.at(*not_after), Type::INT8),
-            (&(request.mode == Mode::Shared), Type::BOOL),
-            (&(request.order == Order::Fifo), Type::BOOL),
-            (&request.place.map(|place| millis(place.age)), Type::INT8),
-            (&request.place.map(|place| millis(place.keep)), Type::INT8),
+            (&(request.mode == LockMode::Shared), Type::BOOL),
+            (&(request.order == QueueOrder::Fifo), Type::BOOL),
+            (
+                &request.queue_entry.map(|place| millis(place.age)),
+                Type::INT8,
+            ),
+            (
+                &request.queue_entry.map(|place| millis(place.ttl)),
+                Type::INT8,
+            ),
             (&millis(request.lock_delay), Type::INT8),
             (&released, Type::TEXT),
         ];
@@ -366,7 +378,7 @@ impl Connection {
         self.for_key(call, &request.key, used).await
     }
 
-    fn acquired(&self, verdict: Verdict, sent: Instant) -> Result<Acquired, BackendError> {
+    fn acquired(&self, verdict: Verdict, sent: Instant) -> Result<AcquireResponse, BackendError> {
         if let Some(server_us) = verdict.now_us {
             self.server_clock.hear(server_us, sent);
         }
@@ -379,10 +391,10 @@ fn millis(duration: Duration) -> i64 {
     i64::try_from(duration.as_millis()).unwrap_or(i64::MAX)
 }
 
-const fn mode(is_shared: bool) -> Mode {
+const fn mode(is_shared: bool) -> LockMode {
     if is_shared {
-        Mode::Shared
+        LockMode::Shared
     } else {
-        Mode::Exclusive
+        LockMode::Exclusive
     }
 }

@@ -159,7 +159,7 @@ pub(super) async fn check(common: &Common, connections: &[Arc<Connection>]) -> V
         };
         if history.is_replaced(member) {
             // The next connect finds the primary, or says why there is none.
-            connection.leave();
+            connection.discard();
             members.push(member);
         }
     }

@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 use pawl_lock::{BackendError, HoldId, Instant, Ttl};
 
 use super::{config::PostgresConfig, errors::Failure, held::OwnHolds, history::History};
-use crate::{connection::patience::Patience, sink::EventSink};
+use crate::{connection::response_timeout::ResponseTimeout, sink::EventSink};
 
 /// How long a connection may be silent at most. It is longer than [`MAX_LOCK_WAIT`], and than a slow commit.
 const MAX_PATIENCE: Duration = Duration::from_secs(5);
@@ -26,7 +26,7 @@ pub(super) struct Common {
     /// The `LISTEN` channel of this sidecar.
     pub(super) channel: String,
     pub(super) events: Arc<EventSink>,
-    pub(super) patience: Arc<Patience>,
+    pub(super) patience: Arc<ResponseTimeout>,
     /// The policy's longest ttl, in milliseconds.
     max_ttl: AtomicU32,
     pub(super) history: History,
@@ -47,7 +47,7 @@ impl Common {
         let common = Self {
             channel: format!("pawl_{:032x}", rand::random::<u128>()),
             events: Arc::default(),
-            patience: Arc::new(Patience::up_to(MAX_PATIENCE)),
+            patience: Arc::new(ResponseTimeout::up_to(MAX_PATIENCE)),
             max_ttl: AtomicU32::new(0),
             history: History::default(),
             has_schema: AtomicBool::new(false),

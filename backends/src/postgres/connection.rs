@@ -24,9 +24,9 @@ use super::{
     calls::Call, clock::ServerClock, common::Common, config::PostgresMode, connect::Connected,
     errors::Failure,
 };
-use crate::connection::link::Open;
+use crate::connection::manager::OpenConnection;
 
-pub(super) type Connection = Open<Session>;
+pub(super) type Connection = OpenConnection<Session>;
 
 /// A connection that is ready for calls.
 pub(super) struct Session {
@@ -284,12 +284,12 @@ impl Connection {
         answer: impl Future<Output = Result<T, Failure>>,
     ) -> Result<T, BackendError> {
         if self.client.is_closed() {
-            self.leave();
+            self.discard();
             return Err(self.common.fail(Failure::Gone));
         }
         self.awaits(answer).await.map_err(|failure| {
             if failure.is_end() {
-                self.leave();
+                self.discard();
             }
             self.common.fail(failure)
         })

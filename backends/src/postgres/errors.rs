@@ -6,7 +6,7 @@ use pawl_crds::conditions::reasons;
 use pawl_kit::tls::{tls_explanation, tls_reason_in};
 use pawl_lock::{
     BackendError,
-    backend::{Category, Finding, Outcome},
+    backend::{CallOutcome, ErrorCategory, Finding},
 };
 use tokio_postgres::error::{DbError, Severity, SqlState};
 
@@ -109,21 +109,23 @@ pub(super) enum Refusal {
 
 impl Failure {
     /// The kind of failure.
-    pub(super) fn category(&self) -> Category {
+    pub(super) fn category(&self) -> ErrorCategory {
         match self {
             Self::Credentials(_)
             | Self::NoUser
             | Self::NoSchema { .. }
-            | Self::OtherVersion { .. } => Category::Config,
-            Self::TlsFiles(_) => Category::Tls,
+            | Self::OtherVersion { .. } => ErrorCategory::Config,
+            Self::TlsFiles(_) => ErrorCategory::Tls,
             Self::Server(error) => categorize(error),
-            Self::Slow | Self::Gone => Category::Connection,
+            Self::Slow | Self::Gone => ErrorCategory::Connection,
             Self::ReadOnly
             | Self::Late
             | Self::Locked
-            | Self::Cluster(Refusal::NoPrimary | Refusal::Replaced { .. }) => Category::Unavailable,
-            Self::Unsafe(_) | Self::Collision | Self::Cluster(_) => Category::Unsafe,
-            Self::Protocol(_) => Category::Protocol,
+            | Self::Cluster(Refusal::NoPrimary | Refusal::Replaced { .. }) => {
+                ErrorCategory::Unavailable
+            }
+            Self::Unsafe(_) | Self::Collision | Self::Cluster(_) => ErrorCategory::Unsafe,
+            Self::Protocol(_) => ErrorCategory::Protocol,
         }
     }
 
@@ -131,14 +133,14 @@ impl Failure {
     ///
     /// After an error of the statement it was rolled back. The session or connection may also have ended between the commit and the
     /// answer.
-    pub(super) fn outcome(&self) -> Outcome {
+    pub(super) fn outcome(&self) -> CallOutcome {
         match self {
             Self::Server(error) => match error.as_db_error().and_then(DbError::parsed_severity) {
-                Some(Severity::Error) => Outcome::NotApplied,
-                _ => Outcome::Unknown,
+                Some(Severity::Error) => CallOutcome::NotApplied,
+                _ => CallOutcome::Unknown,
             },
-            Self::Protocol(_) => Outcome::Unknown,
-            _ => Outcome::NotApplied,
+            Self::Protocol(_) => CallOutcome::Unknown,
+            _ => CallOutcome::NotApplied,
         }
     }
 
@@ -149,8 +151,8 @@ impl Failure {
             Self::Gone | Self::Protocol(_) => true,
             Self::Server(error) => {
                 error.code() == Some(&SqlState::READ_ONLY_SQL_TRANSACTION)
-                    || (self.outcome() == Outcome::Unknown
-                        && categorize(error) != Category::Protocol)
+                    || (self.outcome() == CallOutcome::Unknown
+                        && categorize(error) != ErrorCategory::Protocol)
             }
             _ => false,
         }
@@ -194,15 +196,15 @@ impl Failure {
 fn explain(error: &tokio_postgres::Error) -> String {
     let Some(code) = error.code() else {
         return match categorize(error) {
-            Category::Tls => match tls_reason_in(error) {
+            ErrorCategory::Tls => match tls_reason_in(error) {
                 Some(reason) => format!("it {} ({reason})", tls_explanation(reason)),
                 None if root(error).contains("does not support TLS") => {
                     format!("it {} (not_tls)", tls_explanation("not_tls"))
                 }
                 None => format!("the TLS handshake failed: {}", root(error)),
             },
-            Category::Config => "the configuration was refused".to_owned(),
-            Category::Protocol => format!("it sent an unexpected answer: {error}"),
+            ErrorCategory::Config => "the configuration was refused".to_owned(),
+            ErrorCategory::Protocol => format!("it sent an unexpected answer: {error}"),
             _ if error.is_closed() => "the connection ended".to_owned(),
             _ => format!("no connection: {}", root(error)),
         };
@@ -260,23 +262,23 @@ fn shown(message: &str) -> String {
     message.chars().take(MAX_CHARS).map(plain).collect()
 }
 
-fn categorize(error: &tokio_postgres::Error) -> Category {
+fn categorize(error: &tokio_postgres::Error) -> ErrorCategory {
     let Some(code) = error.code() else {
         // The driver exposes the kind of an error only in its text.
         let text = error.to_string();
         return match text.as_str() {
-            _ if is_tls(error) || text.starts_with("error performing TLS") => Category::Tls,
+            _ if is_tls(error) || text.starts_with("error performing TLS") => ErrorCategory::Tls,
             "authentication error" | "invalid configuration" | "invalid connection string" => {
-                Category::Config
+                ErrorCategory::Config
             }
             _ if text.starts_with("error communicating")
                 || text.starts_with("error connecting")
                 || text.starts_with("timeout")
                 || error.is_closed() =>
             {
-                Category::Connection
+                ErrorCategory::Connection
             }
-            _ => Category::Protocol,
+            _ => ErrorCategory::Protocol,
         };
     };
     match *code {
@@ -284,16 +286,16 @@ fn categorize(error: &tokio_postgres::Error) -> Category {
         | SqlState::INSUFFICIENT_PRIVILEGE
         | SqlState::UNDEFINED_TABLE
         | SqlState::UNDEFINED_FUNCTION
-        | SqlState::INVALID_SCHEMA_NAME => Category::Config,
+        | SqlState::INVALID_SCHEMA_NAME => ErrorCategory::Config,
         SqlState::TOO_MANY_CONNECTIONS | SqlState::READ_ONLY_SQL_TRANSACTION => {
-            Category::Unavailable
+            ErrorCategory::Unavailable
         }
         _ => match &code.code()[..2] {
-            "08" => Category::Connection,
-            "28" => Category::Config,
-            "53" => Category::Full,
-            "25" | "40" | "55" | "57" | "58" => Category::Unavailable,
-            _ => Category::Protocol,
+            "08" => ErrorCategory::Connection,
+            "28" => ErrorCategory::Config,
+            "53" => ErrorCategory::Full,
+            "25" | "40" | "55" | "57" | "58" => ErrorCategory::Unavailable,
+            _ => ErrorCategory::Protocol,
         },
     }
 }

@@ -5,8 +5,8 @@ use std::collections::HashMap;
 use parking_lot::Mutex;
 use pawl_lock::{
     HoldId, Instant, Key, Owner, Ttl,
-    backend::{Attempt, RenewRequest},
-    lease::Mode,
+    backend::{AcquireRequest, RenewRequest},
+    lease::LockMode,
 };
 use tokio::sync::Notify;
 
@@ -30,7 +30,7 @@ struct Holds {
 
 struct Hold {
     key: Key,
-    mode: Mode,
+    mode: LockMode,
     since: Instant,
     /// When it ends unless it is renewed.
     until: Instant,
@@ -41,10 +41,10 @@ struct Hold {
 }
 
 /// A hold that `pg_locks` shows.
-pub(super) type Shown = (Key, Mode);
+pub(super) type Shown = (Key, LockMode);
 
 impl OwnHolds {
-    pub(super) fn granted(&self, request: &Attempt, now: Instant) {
+    pub(super) fn granted(&self, request: &AcquireRequest, now: Instant) {
         let mut holds = self.holds.lock();
         let hold = holds.entry(request.hold, &request.key, request.mode, now);
         hold.extend(request.ttl, now);
@@ -74,7 +74,7 @@ impl OwnHolds {
     pub(super) fn renews(&self, request: &RenewRequest, now: Instant) -> Option<Heartbeat> {
         let mut holds = self.holds.lock();
         let hold = holds.entry(request.hold, &request.key, request.mode, now);
-        hold.is_renewed = request.mode == Mode::Exclusive;
+        hold.is_renewed = request.mode == LockMode::Exclusive;
         hold.confirmed.as_ref().map(|(heartbeat, _)| *heartbeat)
     }
 
@@ -87,7 +87,7 @@ impl OwnHolds {
     ) {
         let mut holds = self.holds.lock();
         let hold = holds.entry(request.hold, &request.key, request.mode, now);
-        hold.is_renewed = request.mode == Mode::Exclusive;
+        hold.is_renewed = request.mode == LockMode::Exclusive;
         hold.confirmed = heartbeat.map(|heartbeat| (heartbeat, request.owner.clone()));
         hold.extend(request.ttl, now);
     }
@@ -136,7 +136,7 @@ impl OwnHolds {
 }
 
 impl Holds {
-    fn entry(&mut self, id: HoldId, key: &Key, mode: Mode, now: Instant) -> &mut Hold {
+    fn entry(&mut self, id: HoldId, key: &Key, mode: LockMode, now: Instant) -> &mut Hold {
         self.by_id.entry(id).or_insert_with(|| Hold {
             key: key.clone(),
             mode,

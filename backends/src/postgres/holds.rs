@@ -7,12 +7,15 @@
 
 use pawl_lock::{
     BackendError, Ttl,
-    backend::{AbandonRequest, Acquired, Attempt, Outcome, ReleaseRequest, Released},
-    lease::Mode,
+    backend::{
+        AbandonRequest, AcquireRequest, AcquireResponse, CallOutcome, ReleaseRequest,
+        ReleaseResponse,
+    },
+    lease::LockMode,
 };
 
 use super::{calls::Timed, common::Common, open::Link};
-use crate::{connection::link::Asked, joint::Joint};
+use crate::{batcher::Batcher, connection::manager::CallResult};
 
 /// The maximum number of keys in a statement. The answer fits into the server's buffer of 8 KiB. A longer one would be sent before the
 /// commit, and a sidecar that does not read would keep the keys' rows locked.
@@ -24,20 +27,23 @@ type Joined<T> = Option<Result<T, BackendError>>;
 /// Acquires and releases holds over one connection.
 pub(super) struct Holds {
     pub(super) link: Link,
-    acquires: Joint<Timed, Joined<Acquired>>,
-    releases: Joint<ReleaseRequest, Joined<Released>>,
+    acquires: Batcher<Timed, Joined<AcquireResponse>>,
+    releases: Batcher<ReleaseRequest, Joined<ReleaseResponse>>,
 }
 
 impl Holds {
     pub(super) fn new(link: Link) -> Self {
         Self {
             link,
-            acquires: Joint::in_turns(MAX_JOINED),
-            releases: Joint::in_turns(MAX_JOINED),
+            acquires: Batcher::in_turns(MAX_JOINED),
+            releases: Batcher::in_turns(MAX_JOINED),
         }
     }
 
-    pub(super) async fn acquire(&self, request: &Attempt) -> Result<Acquired, BackendError> {
+    pub(super) async fn acquire(
+        &self,
+        request: &AcquireRequest,
+    ) -> Result<AcquireResponse, BackendError> {
         let common = &self.link.dial().common;
         self.link.note(request.ttl.as_duration());
         let attempt = Timed::new(request, common.now());
@@ -45,7 +51,7 @@ impl Holds {
         if attempt.is_first_exclusive() {
             let link = self.link.clone();
             let send = move |attempts: Vec<_>| async move { acquire_all(&link, &attempts).await };
-            joined = self.acquires.ask(attempt.clone(), send).await.flatten();
+            joined = self.acquires.submit(attempt.clone(), send).await.flatten();
         }
         let acquired = match joined {
             Some(acquired) => acquired,
@@ -55,19 +61,22 @@ impl Holds {
     }
 
     /// Releases a hold, and makes the next attempt: in the same step if it is for the same key.
-    pub(super) async fn release(&self, request: &ReleaseRequest) -> Result<Released, BackendError> {
+    pub(super) async fn release(
+        &self,
+        request: &ReleaseRequest,
+    ) -> Result<ReleaseResponse, BackendError> {
         let common = &self.link.dial().common;
-        let (mut joined, is_freed) = (None, request.rest.is_zero());
+        let (mut joined, is_freed) = (None, request.remaining_min_hold.is_zero());
         if is_freed {
             joined = self.release_for_good(request).await;
         }
-        let is_plain = is_freed && request.mode == Mode::Exclusive && request.next.is_none();
+        let is_plain = is_freed && request.mode == LockMode::Exclusive && request.next.is_none();
         if joined.is_none() && is_plain {
             let link = self.link.clone();
             let send = move |requests: Vec<_>| async move { release_all(&link, &requests).await };
-            joined = self.releases.ask(request.clone(), send).await.flatten();
+            joined = self.releases.submit(request.clone(), send).await.flatten();
         }
-        let Released { was_owner, next } = match joined {
+        let ReleaseResponse { was_owner, next } = match joined {
             Some(released) => released?,
             None => release(&self.link, request).await?,
         };
@@ -77,11 +86,11 @@ impl Holds {
             (Some(request), None) => Some(Box::pin(self.acquire(request)).await?),
             (None, _) => None,
         };
-        Ok(Released { was_owner, next })
+        Ok(ReleaseResponse { was_owner, next })
     }
 
     /// Abandons a hold whose first acquire may still arrive.
-    async fn release_for_good(&self, request: &ReleaseRequest) -> Joined<Released> {
+    async fn release_for_good(&self, request: &ReleaseRequest) -> Joined<ReleaseResponse> {
         let common = &self.link.dial().common;
         let until = common.repeated.lock().remove(&request.hold)?;
         let abandonment = AbandonRequest {
@@ -91,7 +100,7 @@ impl Holds {
             ttl: Ttl::nearest(until.saturating_since(common.now())),
         };
         // An abandonment does not report the owner, but the last renewal confirmed the hold.
-        let released = |()| Released {
+        let released = |()| ReleaseResponse {
             was_owner: true,
             next: None,
         };
@@ -101,7 +110,7 @@ impl Holds {
     pub(super) async fn abandon(&self, request: &AbandonRequest) -> Result<(), BackendError> {
         let abandoned = self
             .link
-            .ask(|connection| async move { connection.abandon(request).await });
+            .call(|connection| async move { connection.abandon(request).await });
         abandoned.await?;
         self.link.dial().common.held.released(request.hold);
         Ok(())
@@ -110,45 +119,45 @@ impl Holds {
 
 impl Common {
     /// Takes an answer, and notes the attempts if their first call may still arrive.
-    fn note_repeated<T>(&self, asked: Asked<T>, attempts: &[Timed]) -> T {
+    fn note_repeated<T>(&self, asked: CallResult<T>, attempts: &[Timed]) -> T {
         if asked.is_repeated {
             let late = attempts
                 .iter()
                 .map(|attempt| (attempt.request.hold, attempt.not_after));
             self.repeated.lock().extend(late);
         }
-        asked.answer
+        asked.response
     }
 
     /// Notes a grant. While an earlier call of the attempt may still be granted, only a grant is certain, and a place in the queue,
     /// which is abandoned in any case.
     fn settle(
         &self,
-        request: &Attempt,
-        acquired: Result<Acquired, BackendError>,
-    ) -> Result<Acquired, BackendError> {
+        request: &AcquireRequest,
+        acquired: Result<AcquireResponse, BackendError>,
+    ) -> Result<AcquireResponse, BackendError> {
         match acquired {
-            Ok(Acquired::Granted(_)) => self.held.granted(request, self.now()),
+            Ok(AcquireResponse::Granted(_)) => self.held.granted(request, self.now()),
             _ if !self.repeated.lock().contains_key(&request.hold) => {}
-            Ok(Acquired::Busy(_)) if request.place.is_some() => {}
-            Ok(Acquired::Busy(_)) => return Err(BackendError::timeout()),
-            Err(error) => return Err(error.with_outcome(Outcome::Unknown)),
+            Ok(AcquireResponse::Busy(_)) if request.queue_entry.is_some() => {}
+            Ok(AcquireResponse::Busy(_)) => return Err(BackendError::timeout()),
+            Err(error) => return Err(error.with_outcome(CallOutcome::Unknown)),
         }
         acquired
     }
 }
 
-async fn acquire(link: &Link, attempt: &Timed) -> Result<Acquired, BackendError> {
-    let asked = link.ask(|connection| async move { connection.acquire(attempt).await });
+async fn acquire(link: &Link, attempt: &Timed) -> Result<AcquireResponse, BackendError> {
+    let asked = link.call(|connection| async move { connection.acquire(attempt).await });
     let attempts = std::slice::from_ref(attempt);
     Ok(link.dial().common.note_repeated(asked.await?, attempts))
 }
 
-async fn acquire_all(link: &Link, attempts: &[Timed]) -> Vec<Joined<Acquired>> {
+async fn acquire_all(link: &Link, attempts: &[Timed]) -> Vec<Joined<AcquireResponse>> {
     if let [attempt] = attempts {
         return vec![Some(acquire(link, attempt).await)];
     }
-    let asked = link.ask(|connection| async move { connection.acquire_all(attempts).await });
+    let asked = link.call(|connection| async move { connection.acquire_all(attempts).await });
     let common = &link.dial().common;
     let answers = asked
         .await
@@ -156,26 +165,26 @@ async fn acquire_all(link: &Link, attempts: &[Timed]) -> Vec<Joined<Acquired>> {
     each(answers, attempts.len(), |acquired| acquired)
 }
 
-async fn release(link: &Link, request: &ReleaseRequest) -> Result<Released, BackendError> {
+async fn release(link: &Link, request: &ReleaseRequest) -> Result<ReleaseResponse, BackendError> {
     let common = &link.dial().common;
     let next = request.next.as_ref().filter(|next| next.key == request.key);
     let next = next.map(|next| Timed::new(next, common.now()));
     let attempt = next.as_ref();
-    let asked = link.ask(|connection| async move { connection.release(request, attempt).await });
+    let asked = link.call(|connection| async move { connection.release(request, attempt).await });
     Ok(common.note_repeated(asked.await?, next.as_slice()))
 }
 
-async fn release_all(link: &Link, requests: &[ReleaseRequest]) -> Vec<Joined<Released>> {
+async fn release_all(link: &Link, requests: &[ReleaseRequest]) -> Vec<Joined<ReleaseResponse>> {
     if let [request] = requests {
         return vec![Some(release(link, request).await)];
     }
-    let asked = link.ask(|connection| async move { connection.release_all(requests).await });
-    let released = |was_owner| Released {
+    let asked = link.call(|connection| async move { connection.release_all(requests).await });
+    let released = |was_owner| ReleaseResponse {
         was_owner,
         next: None,
     };
     each(
-        asked.await.map(|asked| asked.answer),
+        asked.await.map(|asked| asked.response),
         requests.len(),
         released,
     )
@@ -192,7 +201,7 @@ fn each<A, T>(
             .into_iter()
             .map(|answer| answer.map(&read).map(Ok))
             .collect(),
-        Err(error) if error.outcome() == Outcome::NotApplied => Vec::new(),
+        Err(error) if error.outcome() == CallOutcome::NotApplied => Vec::new(),
         Err(error) => (0..requests).map(|_| Some(Err(error.clone()))).collect(),
     }
 }

@@ -20,13 +20,13 @@ use super::{
     errors::Failure,
     probe, schema,
 };
-use crate::connection::{link, link::Dial};
+use crate::connection::{manager, manager::Dialer};
 
 /// How long a connection may take until it is ready: the ttl within these bounds, or the upper bound if the schema may have to be
 /// created.
 const START_LIMIT: RangeInclusive<Duration> = Duration::from_secs(3)..=Duration::from_secs(15);
 
-pub(super) type Link = link::Link<Dialler>;
+pub(super) type Link = manager::ConnectionManager<Dialler>;
 
 pub(super) struct Dialler {
     pub(super) common: Arc<Common>,
@@ -34,7 +34,7 @@ pub(super) struct Dialler {
     pub(super) listens: bool,
 }
 
-impl Dial for Dialler {
+impl Dialer for Dialler {
     type Connection = Session;
 
     fn files(&self) -> Option<Fingerprint> {

@@ -12,8 +12,8 @@ use std::{
 use futures::future::join_all;
 use pawl_lock::{
     BackendError, Instant, Ttl,
-    backend::{RenewRequest, Renewed},
-    lease::Mode,
+    backend::{RenewRequest, RenewResponse},
+    lease::LockMode,
 };
 use serde_json::{Value, json};
 use tokio::{sync::Mutex, time::sleep};
@@ -27,7 +27,7 @@ use super::{
     key::{stored, stored_owner},
     open::Link,
 };
-use crate::{joint, joint::Joint};
+use crate::{batcher, batcher::Batcher};
 
 /// The maximum number of rows in a statement. Its answer fits into the server's buffer, as that of [`holds`](super::holds).
 const MAX_JOINED: usize = 100;
@@ -44,8 +44,8 @@ type Heartbeats = Mutex<HashMap<Ttl, (Heartbeat, Instant)>>;
 pub(super) struct Renewals {
     link: Link,
     heartbeats: Arc<Heartbeats>,
-    beats: Joint<Ttl, Result<Beat, BackendError>>,
-    rows: Joint<(Ttl, Value), Result<Verdict, BackendError>>,
+    beats: Batcher<Ttl, Result<Beat, BackendError>>,
+    rows: Batcher<(Ttl, Value), Result<Verdict, BackendError>>,
 }
 
 impl Renewals {
@@ -53,20 +53,23 @@ impl Renewals {
         Self {
             link,
             heartbeats: Arc::default(),
-            beats: Joint::new(usize::MAX),
-            rows: Joint::new(MAX_JOINED),
+            beats: Batcher::new(usize::MAX),
+            rows: Batcher::new(MAX_JOINED),
         }
     }
 
-    pub(super) async fn renew(&self, request: &RenewRequest) -> Result<Renewed, BackendError> {
+    pub(super) async fn renew(
+        &self,
+        request: &RenewRequest,
+    ) -> Result<RenewResponse, BackendError> {
         let common = &self.link.dial().common;
         self.link.note(request.ttl.as_duration());
-        if request.mode == Mode::Shared || request.is_token_wanted || request.is_confirming {
+        if request.mode == LockMode::Shared || request.needs_new_token || request.is_confirming {
             return self.renew_row(request, None).await;
         }
         let (link, heartbeats) = (self.link.clone(), Arc::clone(&self.heartbeats));
         let send = move |ttls: Vec<_>| async move { beat_all(&link, &heartbeats, &ttls).await };
-        let beat = self.beats.ask(request.ttl, send).await;
+        let beat = self.beats.submit(request.ttl, send).await;
         let (heartbeat, wanted) = &*beat.ok_or_else(BackendError::timeout)??;
         let is_wanted = wanted
             .as_ref()
@@ -74,7 +77,7 @@ impl Renewals {
         let by_heartbeat = common
             .held
             .is_extended_by(*heartbeat, request, common.now());
-        let by_heartbeat = by_heartbeat.then_some(Renewed::Extended {
+        let by_heartbeat = by_heartbeat.then_some(RenewResponse::Extended {
             token: None,
             wanted: None,
             valid_for: None,
@@ -94,29 +97,29 @@ impl Renewals {
         &self,
         request: &RenewRequest,
         heartbeat: Option<Heartbeat>,
-    ) -> Result<Renewed, BackendError> {
+    ) -> Result<RenewResponse, BackendError> {
         let common = &self.link.dial().common;
         let row = json!({
-            "key": stored(&request.key), "hold": request.hold.to_string(), "shared": request.mode == Mode::Shared,
-            "ttl_ms": request.ttl.as_millis(), "owner": stored_owner(&request.owner), "fresh": request.is_token_wanted,
+            "key": stored(&request.key), "hold": request.hold.to_string(), "shared": request.mode == LockMode::Shared,
+            "ttl_ms": request.ttl.as_millis(), "owner": stored_owner(&request.owner), "fresh": request.needs_new_token,
             "heartbeat": common.held.renews(request, common.now()), "next_heartbeat": heartbeat,
         });
         for _ in 0..LOCKED_PAUSES {
             let link = self.link.clone();
             let send = move |rows| async move { renew_rows(&link, rows).await };
-            let verdict = self.rows.ask((request.ttl, row.clone()), send).await;
+            let verdict = self.rows.submit((request.ttl, row.clone()), send).await;
             let verdict = verdict.ok_or_else(BackendError::timeout)??;
             match verdict.error {
                 Some(Refused::Locked) => sleep(common.lock_wait() / LOCKED_PAUSES).await,
                 Some(_) => {
                     common.held.lost(request.hold);
-                    return Ok(Renewed::NotOwner);
+                    return Ok(RenewResponse::NotOwner);
                 }
                 None => {
                     common
                         .held
                         .renewed(request, verdict.heartbeat, common.now());
-                    return Ok(Renewed::Extended {
+                    return Ok(RenewResponse::Extended {
                         token: verdict.token().map_err(|failure| common.fail(failure))?,
                         wanted: verdict.wanted(),
                         valid_for: None,
@@ -158,8 +161,8 @@ async fn beat(link: &Link, known: Option<Heartbeat>, ttl: Ttl) -> Result<Beat, B
         (&rand::random::<Heartbeat>(), Type::INT8),
         (&i64::from(ttl.as_millis()), Type::INT8),
     ];
-    let asked = link.ask(|connection| async move { connection.call(Call::Beat, params).await });
-    Ok(Arc::new(asked.await?.answer))
+    let asked = link.call(|connection| async move { connection.call(Call::Beat, params).await });
+    Ok(Arc::new(asked.await?.response))
 }
 
 async fn renew_rows(link: &Link, rows: Vec<(Ttl, Value)>) -> Vec<Result<Verdict, BackendError>> {
@@ -169,13 +172,13 @@ async fn renew_rows(link: &Link, rows: Vec<(Ttl, Value)>) -> Vec<Result<Verdict,
     );
     let longest: &[Param<'_>] = &[(&longest.map(i64::from), Type::INT8)];
     let rows: &Value = &rows.into_iter().map(|(_, row)| row).collect();
-    let asked = link.ask(|connection| async move {
+    let asked = link.call(|connection| async move {
         connection
             .for_all::<Vec<Verdict>>(Call::Renew, rows, longest)
             .await
     });
     match asked.await {
-        Ok(asked) => asked.answer.into_iter().map(Ok).collect(),
-        Err(error) => joint::for_each(error, count),
+        Ok(asked) => asked.response.into_iter().map(Ok).collect(),
+        Err(error) => batcher::for_each(error, count),
     }
 }

@@ -3,7 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use futures::future::join_all;
-use pawl_lock::backend::Events;
+use pawl_lock::backend::EventHandler;
 use tokio::time::timeout;
 use tokio_postgres::types::Type;
 
@@ -19,7 +19,7 @@ const PAUSE: Duration = Duration::from_secs(1);
 
 impl Postgres {
     /// Never returns. Safe to drop at any time.
-    pub(super) async fn keep_up(&self, events: Arc<dyn Events>) {
+    pub(super) async fn keep_up(&self, events: Arc<dyn EventHandler>) {
         let _subscription = EventSubscription::new(Arc::clone(&self.common.events), events);
         let shown = async {
             if self.common.config.mode == PostgresMode::Row {
@@ -29,11 +29,11 @@ impl Postgres {
                 let connection = self.first().opened().await;
                 tokio::select! {
                     () = show_holds(&connection) => {}
-                    () = connection.is_left() => {}
+                    () = connection.discarded() => {}
                 }
             }
         };
-        let links = join_all(self.holds.iter().map(|holds| holds.link.keep_up()));
+        let links = join_all(self.holds.iter().map(|holds| holds.link.maintain()));
         tokio::join!(links, shown, self.keep_purged());
     }
 
@@ -44,7 +44,7 @@ impl Postgres {
             let now = self.common.now();
             self.common.repeated.lock().retain(|_, until| now < *until);
             self.common.held.forget_ended(now);
-            let purged = self.first().ask(|connection| async move {
+            let purged = self.first().call(|connection| async move {
                 // Recorded each time, because the server drops values that are older than yesterday.
                 connection.finish(connection.allow_ttl()).await?;
                 connection
@@ -52,7 +52,7 @@ impl Postgres {
                     .await
             });
             let purged = timeout(PURGE, purged).await;
-            let has_more = matches!(purged, Ok(Ok(deleted)) if deleted.answer >= PURGE_MOST);
+            let has_more = matches!(purged, Ok(Ok(deleted)) if deleted.response >= PURGE_MOST);
             pause = if has_more { PAUSE } else { PURGE };
         }
     }

@@ -5,10 +5,11 @@ use std::{fmt::Display, time::Duration};
 use pawl_lock::{
     BackendError, BackendToken, FencingToken, HoldId, Key, Owner, Ttl,
     backend::{
-        AbandonRequest, Abandoned, Acquired, Attempt, FenceVerdict, Inspection, Mark, NewMark,
-        Place, ReleaseRequest, Released, RenewRequest, Renewed,
+        AbandonRequest, AbandonResponse, AcquireRequest, AcquireResponse, FenceResult,
+        KeyInspection, Mark, NewMark, QueueEntry, ReleaseRequest, ReleaseResponse, RenewRequest,
+        RenewResponse,
     },
-    lease::{Mode, Order},
+    lease::{LockMode, QueueOrder},
 };
 
 use super::{
@@ -92,23 +93,27 @@ impl Calls {
     }
 
     /// The words that describe a hold in a claim (`scripts/prelude.lua`).
-    fn claim(&self, mode: Mode, ttl: Ttl, hold: HoldId, owner: &Owner) -> impl Display {
-        let mode = if mode == Mode::Shared { 's' } else { 'x' };
+    fn claim(&self, mode: LockMode, ttl: Ttl, hold: HoldId, owner: &Owner) -> impl Display {
+        let mode = if mode == LockMode::Shared { 's' } else { 'x' };
         let (ttl, channel) = (ttl.as_millis(), &self.channel);
         std::fmt::from_fn(move |f| write!(f, "{mode} {ttl} {hold} {channel} {owner}"))
     }
 
     /// Adds the arguments of an attempt: its claim, its terms, and the token that the caller proposes.
-    fn attempt(&self, script: &mut Invocation, request: &Attempt, proposed: Option<u64>) {
+    fn attempt(&self, script: &mut Invocation, request: &AcquireRequest, proposed: Option<u64>) {
         let claim = self.claim(request.mode, request.ttl, request.hold, &request.owner);
         script.arg(format_args!("{} {claim}", u8::from(request.may_idle)));
         let order = match request.order {
-            Order::Fifo => "fifo",
-            Order::Any => "any",
+            QueueOrder::Fifo => "fifo",
+            QueueOrder::Any => "any",
         };
         let delay = millis(request.lock_delay);
-        match request.place {
-            Some(Place { age, keep, request }) => {
+        match request.queue_entry {
+            Some(QueueEntry {
+                age,
+                ttl: keep,
+                sequence: request,
+            }) => {
                 let (age, keep) = (millis(age), millis(keep));
                 script.arg(format_args!("{order} {delay} {age} {keep} {request}"))
             }
@@ -122,9 +127,9 @@ impl Calls {
     pub(crate) async fn acquire(
         &self,
         connection: &Connection,
-        request: &Attempt,
+        request: &AcquireRequest,
         proposed: Option<u64>,
-    ) -> Result<Acquired, BackendError> {
+    ) -> Result<AcquireResponse, BackendError> {
         let mut script = self.on(&ACQUIRE, &[request.key.as_str()]);
         self.attempt(&mut script, request, proposed);
         reply::read(&connection.invoke(&script).await?, reply::acquired)
@@ -135,7 +140,7 @@ impl Calls {
         connection: &Connection,
         request: &RenewRequest,
         proposed: Option<u64>,
-    ) -> Result<Renewed, BackendError> {
+    ) -> Result<RenewResponse, BackendError> {
         let requests = std::slice::from_ref(request);
         let mut renewed = self.renew_all(connection, requests, proposed).await?;
         renewed.pop().flatten().ok_or_else(reply::not_understood)
@@ -148,13 +153,13 @@ impl Calls {
         connection: &Connection,
         requests: &[RenewRequest],
         proposed: Option<u64>,
-    ) -> Result<Vec<Option<Renewed>>, BackendError> {
+    ) -> Result<Vec<Option<RenewResponse>>, BackendError> {
         let keys: Vec<&str> = requests.iter().map(|one| one.key.as_str()).collect();
         let mut script = self.on(&RENEW, &keys);
         for request in requests {
             let claim = self.claim(request.mode, request.ttl, request.hold, &request.owner);
             match proposed {
-                _ if !request.is_token_wanted => script.arg(claim),
+                _ if !request.needs_new_token => script.arg(claim),
                 Some(proposed) => script.arg(format_args!("{proposed} {claim}")),
                 None => script.arg(format_args!("clock {claim}")),
             };
@@ -168,9 +173,9 @@ impl Calls {
         &self,
         connection: &Connection,
         (key, hold): (&Key, HoldId),
-        next: Option<&Attempt>,
+        next: Option<&AcquireRequest>,
         proposed: Option<u64>,
-    ) -> Result<Released, BackendError> {
+    ) -> Result<ReleaseResponse, BackendError> {
         let mut script = self.on(&RELEASE, &[key.as_str()]);
         script.arg(hold);
         if let Some(next) = next {
@@ -180,14 +185,16 @@ impl Calls {
         reply::read(&answer, |text| reply::released(text, next.is_some()))
     }
 
-    /// Releases a hold, and keeps its key closed for [`ReleaseRequest::rest`].
+    /// Releases a hold, and keeps its key closed for [`ReleaseRequest::remaining_min_hold`].
     pub(crate) async fn rest(
         &self,
         connection: &Connection,
         request: &ReleaseRequest,
-    ) -> Result<Released, BackendError> {
+    ) -> Result<ReleaseResponse, BackendError> {
         let mut script = self.on(&REST, &[request.key.as_str()]);
-        script.arg(request.hold).arg(millis(request.rest));
+        script
+            .arg(request.hold)
+            .arg(millis(request.remaining_min_hold));
         let answer = connection.invoke(&script).await?;
         reply::read(&answer, |text| reply::released(text, false))
     }
@@ -213,7 +220,7 @@ impl Calls {
     pub(crate) async fn take_back(
         &self,
         connection: &Connection,
-        request: &Attempt,
+        request: &AcquireRequest,
     ) -> Result<(), BackendError> {
         let mut script = self.on(&TAKE_BACK, &[request.key.as_str()]);
         connection.invoke(script.arg(request.hold)).await.map(drop)
@@ -235,7 +242,7 @@ impl Calls {
         &self,
         connection: &Connection,
         request: &AbandonRequest,
-    ) -> Result<Abandoned, BackendError> {
+    ) -> Result<AbandonResponse, BackendError> {
         let mut script = self.on(&ABANDON, &[request.key.as_str()]);
         let lifetime = millis(request.ttl.as_duration() + TOMBSTONE);
         script.arg(request.hold).arg(lifetime);
@@ -246,7 +253,7 @@ impl Calls {
         &self,
         connection: &Connection,
         key: &Key,
-    ) -> Result<Inspection, BackendError> {
+    ) -> Result<KeyInspection, BackendError> {
         let script = self.on(&INSPECT, &[key.as_str()]);
         reply::read(&connection.invoke(&script).await?, reply::inspected)
     }
@@ -256,7 +263,7 @@ impl Calls {
         connection: &Connection,
         key: &Key,
         token: FencingToken,
-    ) -> Result<FenceVerdict, BackendError> {
+    ) -> Result<FenceResult, BackendError> {
         let mut script = Invocation::new(&FENCE, 1);
         script.arg(self.name(key.as_str(), FENCE_SUFFIX));
         script.arg(millis(FENCE_MEMORY)).arg(token);

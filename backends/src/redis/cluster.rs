@@ -24,9 +24,9 @@ use parking_lot::Mutex;
 use pawl_lock::{
     Backend, BackendError, FencingToken, Key,
     backend::{
-        AbandonRequest, Abandoned, Acquired, Attempt, Category, Events, FenceVerdict, Finding,
-        Inspection, Mark, NewMark, Outcome, Profile, ReleaseRequest, Released, RenewRequest,
-        Renewed,
+        AbandonRequest, AbandonResponse, AcquireRequest, AcquireResponse, BackendProfile,
+        CallOutcome, ErrorCategory, EventHandler, FenceResult, Finding, KeyInspection, Mark,
+        NewMark, ReleaseRequest, ReleaseResponse, RenewRequest, RenewResponse,
     },
 };
 use tokio::{
@@ -124,8 +124,8 @@ impl RedisCluster {
         let node = Redis::node(self.config_of(address), self.scope.clone(), self.process);
         node.map(Arc::new).map_err(|error| {
             BackendError::new(
-                Category::Protocol,
-                Outcome::NotApplied,
+                ErrorCategory::Protocol,
+                CallOutcome::NotApplied,
                 format!(
                     "the Redis Cluster names a node {address} that has no usable address: {error}"
                 ),
@@ -141,8 +141,8 @@ impl RedisCluster {
         self.ask_for_map().await?;
         self.map.lock().owner(slot).ok_or_else(|| {
             BackendError::new(
-                Category::Unavailable,
-                Outcome::NotApplied,
+                ErrorCategory::Unavailable,
+                CallOutcome::NotApplied,
                 format!("no node of the Redis Cluster serves the slot {slot}"),
             )
         })
@@ -163,7 +163,7 @@ impl RedisCluster {
         loop {
             let node = self.owner(slot).await?;
             let error = match call(Arc::clone(&node)).await {
-                Err(error) if error.outcome() == Outcome::NotApplied => error,
+                Err(error) if error.outcome() == CallOutcome::NotApplied => error,
                 answer => return answer,
             };
             let is_late = start.elapsed() > REPEATED_FOR;
@@ -173,7 +173,7 @@ impl RedisCluster {
                     sleep(pause).await;
                     pause *= 2;
                 }
-                None if error.category() == Category::Connection => {
+                None if error.category() == ErrorCategory::Connection => {
                     // Another node may serve its slots by now.
                     self.ask_for_map().await?;
                     let owner = self.owner(slot).await?;
@@ -225,8 +225,8 @@ impl RedisCluster {
         *asked = Some(Instant::now());
         Err(failure.unwrap_or_else(|| {
             BackendError::new(
-                Category::Connection,
-                Outcome::NotApplied,
+                ErrorCategory::Connection,
+                CallOutcome::NotApplied,
                 "no node of the Redis Cluster is known",
             )
         }))
@@ -234,7 +234,11 @@ impl RedisCluster {
 
     async fn ask_node(&self, address: &str) -> Result<map::Ranges, BackendError> {
         let endpoint = self.config_of(address).endpoint().map_err(|error| {
-            BackendError::new(Category::Config, Outcome::NotApplied, error.to_string())
+            BackendError::new(
+                ErrorCategory::Config,
+                CallOutcome::NotApplied,
+                error.to_string(),
+            )
         })?;
         let endpoint = Endpoint {
             kind: Kind::ClusterNode,
@@ -251,8 +255,8 @@ impl RedisCluster {
         };
         let answer = timeout(PATIENCE, asked).await.unwrap_or_else(|_| {
             Err(BackendError::new(
-                Category::Connection,
-                Outcome::NotApplied,
+                ErrorCategory::Connection,
+                CallOutcome::NotApplied,
                 format!("the node {address} of the Redis Cluster does not answer"),
             ))
         })?;
@@ -260,7 +264,7 @@ impl RedisCluster {
     }
 
     /// Keeps the connections to all primaries, those of a new map too.
-    async fn keep_up(&self, events: Arc<dyn Events>) {
+    async fn keep_up(&self, events: Arc<dyn EventHandler>) {
         let mut running = FuturesUnordered::new();
         let mut handles: HashMap<String, AbortHandle> = HashMap::new();
         loop {
@@ -293,44 +297,44 @@ impl RedisCluster {
 
 #[async_trait]
 impl Backend for RedisCluster {
-    fn profile(&self) -> Profile {
-        Profile::REDIS
+    fn profile(&self) -> BackendProfile {
+        BackendProfile::REDIS
     }
 
-    async fn acquire(&self, request: &Attempt) -> Result<Acquired, BackendError> {
+    async fn acquire(&self, request: &AcquireRequest) -> Result<AcquireResponse, BackendError> {
         self.at_owner(&request.key, move |node| async move {
             node.acquire(request).await
         })
         .await
     }
 
-    async fn renew(&self, request: &RenewRequest) -> Result<Renewed, BackendError> {
+    async fn renew(&self, request: &RenewRequest) -> Result<RenewResponse, BackendError> {
         self.at_owner(&request.key, move |node| async move {
             node.renew(request).await
         })
         .await
     }
 
-    async fn release(&self, request: &ReleaseRequest) -> Result<Released, BackendError> {
+    async fn release(&self, request: &ReleaseRequest) -> Result<ReleaseResponse, BackendError> {
         self.at_owner(&request.key, move |node| async move {
             node.release(request).await
         })
         .await
     }
 
-    async fn abandon(&self, request: &AbandonRequest) -> Result<Abandoned, BackendError> {
+    async fn abandon(&self, request: &AbandonRequest) -> Result<AbandonResponse, BackendError> {
         self.at_owner(&request.key, move |node| async move {
             node.abandon(request).await
         })
         .await
     }
 
-    async fn inspect(&self, key: &Key) -> Result<Inspection, BackendError> {
+    async fn inspect(&self, key: &Key) -> Result<KeyInspection, BackendError> {
         self.at_owner(key, move |node| async move { node.inspect(key).await })
             .await
     }
 
-    async fn fence(&self, key: &Key, token: FencingToken) -> Result<FenceVerdict, BackendError> {
+    async fn fence(&self, key: &Key, token: FencingToken) -> Result<FenceResult, BackendError> {
         self.at_owner(key, move |node| async move { node.fence(key, token).await })
             .await
     }
@@ -366,7 +370,10 @@ impl Backend for RedisCluster {
             .all(|node| node.disconnect())
     }
 
-    fn run(self: Arc<Self>, events: Arc<dyn Events>) -> Pin<Box<dyn Future<Output = ()> + Send>> {
+    fn run(
+        self: Arc<Self>,
+        events: Arc<dyn EventHandler>,
+    ) -> Pin<Box<dyn Future<Output = ()> + Send>> {
         Box::pin(async move { self.keep_up(events).await })
     }
 }

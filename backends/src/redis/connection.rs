@@ -9,7 +9,7 @@ use pawl_kit::secrets::{Fingerprint, Secret};
 
 use super::errors::Failure;
 
-pub use crate::connection::link::Asked;
+pub use crate::connection::manager::CallResult;
 pub use info::ServerInfo;
 pub use invocation::Invocation;
 pub use link::Link;

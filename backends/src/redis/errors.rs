@@ -6,7 +6,7 @@ use pawl_crds::conditions::reasons;
 use pawl_kit::tls::{tls_explanation, tls_reason_in};
 use pawl_lock::{
     BackendError,
-    backend::{Category, Outcome},
+    backend::{CallOutcome, ErrorCategory},
 };
 use redis::{ErrorKind, RedisError};
 
@@ -14,9 +14,9 @@ use redis::{ErrorKind, RedisError};
 #[derive(Clone, Debug)]
 pub struct Failure {
     /// The kind of failure.
-    pub category: Category,
+    pub category: ErrorCategory,
     /// Whether the call may have had its effect.
-    pub outcome: Outcome,
+    pub outcome: CallOutcome,
     /// The text for users. It never contains a part of a command, because an old server repeats the password of `HELLO`.
     pub message: Cow<'static, str>,
     /// The condition's reason, where it does not follow from the category.
@@ -26,8 +26,8 @@ pub struct Failure {
 impl Failure {
     /// Creates a failure whose reason follows from its category.
     pub fn new(
-        category: Category,
-        outcome: Outcome,
+        category: ErrorCategory,
+        outcome: CallOutcome,
         message: impl Into<Cow<'static, str>>,
     ) -> Self {
         Self {
@@ -55,21 +55,21 @@ impl Failure {
         }
         match error.kind() {
             ErrorKind::Io => Self::new(
-                Category::Connection,
-                Outcome::Unknown,
+                ErrorCategory::Connection,
+                CallOutcome::Unknown,
                 "the connection to the Redis server broke",
             ),
             ErrorKind::Server(_) | ErrorKind::Extension => Self::new(
-                Category::Protocol,
-                Outcome::Unknown,
+                ErrorCategory::Protocol,
+                CallOutcome::Unknown,
                 format!(
                     "the Redis server answered {}",
                     error.code().unwrap_or("an error")
                 ),
             ),
             _ => Self::new(
-                Category::Protocol,
-                Outcome::Unknown,
+                ErrorCategory::Protocol,
+                CallOutcome::Unknown,
                 "the Redis server sent an unexpected answer",
             ),
         }
@@ -80,7 +80,7 @@ impl Failure {
         let failed = |category, what: &str| {
             Self::new(
                 category,
-                Outcome::NotApplied,
+                CallOutcome::NotApplied,
                 format!("the Redis server {server} {what}"),
             )
         };
@@ -92,16 +92,20 @@ impl Failure {
         } else if error.kind() == ErrorKind::RESP3NotSupported {
             Self::too_old(server)
         } else if error.kind() == ErrorKind::Io {
-            failed(Category::Connection, "closed the connection")
+            failed(ErrorCategory::Connection, "closed the connection")
         } else if says("number of clients") {
-            failed(Category::Unavailable, "takes no more clients (maxclients)")
+            failed(
+                ErrorCategory::Unavailable,
+                "takes no more clients (maxclients)",
+            )
         } else if says("DB index") {
-            failed(Category::Config, "has no such database").with_reason(reasons::SCHEMA_MISSING)
+            failed(ErrorCategory::Config, "has no such database")
+                .with_reason(reasons::SCHEMA_MISSING)
         } else {
-            failed(Category::Protocol, "does not speak as Redis does")
+            failed(ErrorCategory::Protocol, "does not speak as Redis does")
         };
         Self {
-            outcome: Outcome::NotApplied,
+            outcome: CallOutcome::NotApplied,
             ..failure
         }
     }
@@ -109,8 +113,8 @@ impl Failure {
     /// The failure for a server that is too old.
     pub fn too_old(server: &str) -> Self {
         Self::new(
-            Category::Config,
-            Outcome::NotApplied,
+            ErrorCategory::Config,
+            CallOutcome::NotApplied,
             format!("the Redis server {server} is older than 7.0"),
         )
         .with_reason(reasons::VERSION_UNSUPPORTED)
@@ -119,8 +123,8 @@ impl Failure {
     /// A Sentinel where a server of data is expected.
     pub fn is_sentinel(server: &str) -> Self {
         Self::new(
-            Category::Config,
-            Outcome::NotApplied,
+            ErrorCategory::Config,
+            CallOutcome::NotApplied,
             format!("the server {server} is a Sentinel: name it in redis.sentinel.nodes instead of redis.url"),
         )
         .with_reason(reasons::UNREACHABLE)
@@ -129,8 +133,8 @@ impl Failure {
     /// A node of a Redis Cluster where a standalone server is expected. It refuses the keys of the other nodes.
     pub fn is_cluster_node(server: &str) -> Self {
         Self::new(
-            Category::Config,
-            Outcome::NotApplied,
+            ErrorCategory::Config,
+            CallOutcome::NotApplied,
             format!("the server {server} is a node of a Redis Cluster: name the cluster's nodes in redis.cluster"),
         )
         .with_reason(reasons::UNREACHABLE)
@@ -139,8 +143,8 @@ impl Failure {
     /// The failure for a TLS handshake, by its reason from [`tls_reason_in`].
     pub fn tls(server: &str, reason: &str) -> Self {
         Self::new(
-            Category::Tls,
-            Outcome::NotApplied,
+            ErrorCategory::Tls,
+            CallOutcome::NotApplied,
             format!(
                 "the Redis server {server} {} ({reason})",
                 tls_explanation(reason)
@@ -151,8 +155,8 @@ impl Failure {
     /// The failure for a command that locks need and the server lacks.
     pub fn no_command(command: &str) -> Self {
         Self::new(
-            Category::Config,
-            Outcome::NotApplied,
+            ErrorCategory::Config,
+            CallOutcome::NotApplied,
             format!(
                 "the Redis server does not know the command {command}, which locks need: it was renamed or disabled \
                  (rename-command), or a proxy does not pass it on"
@@ -163,12 +167,12 @@ impl Failure {
 
     /// Converts the errors whose outcome is known from their code.
     fn known(error: &RedisError) -> Option<Self> {
-        use Category::{Config, Full, Unavailable};
+        use ErrorCategory::{Config, Full, Unavailable};
         if let Some(command) = unknown_command(error) {
             return Some(Self::no_command(command));
         }
         let not_applied =
-            |category, message| Some(Self::new(category, Outcome::NotApplied, message));
+            |category, message| Some(Self::new(category, CallOutcome::NotApplied, message));
         match error.code()? {
             "OOM" => not_applied(Full, "the Redis server is out of memory (maxmemory)"),
             "LOADING" => not_applied(Unavailable, "the Redis server is loading its data"),
@@ -215,7 +219,7 @@ impl Failure {
             // A script may fail at a forbidden command after earlier ones had their effect.
             code if code == "NOPERM" || is_forbidden_in_script(error) => Some(Self::new(
                 Config,
-                Outcome::Unknown,
+                CallOutcome::Unknown,
                 "the Redis user lacks permissions that locks need: grant it ~pawl:* &pawl:* +@all, or see docs/backends/redis.md",
             )),
             _ if error.kind() == ErrorKind::AuthenticationFailed => not_applied(
@@ -308,8 +312,8 @@ mod tests {
 
     #[test]
     fn errors_of_calls_are_sorted() {
-        use Category::{Config, Full, Protocol, Unavailable};
-        use Outcome::{NotApplied, Unknown};
+        use CallOutcome::{NotApplied, Unknown};
+        use ErrorCategory::{Config, Full, Protocol, Unavailable};
         for (line, category, outcome) in [
             (
                 "OOM command not allowed when used memory > 'maxmemory'.",
@@ -386,12 +390,12 @@ mod tests {
         let failure = Failure::of_call(&broken);
         assert_eq!(
             (failure.category, failure.outcome),
-            (Category::Connection, Outcome::Unknown)
+            (ErrorCategory::Connection, CallOutcome::Unknown)
         );
         let failure = Failure::of_connect("redis:6379", &broken);
         assert_eq!(
             (failure.category, failure.outcome),
-            (Category::Connection, Outcome::NotApplied)
+            (ErrorCategory::Connection, CallOutcome::NotApplied)
         );
     }
 
@@ -399,7 +403,7 @@ mod tests {
     fn a_failed_handshake_is_found_at_the_bottom() {
         let alert = rustls::Error::AlertReceived(rustls::AlertDescription::CertificateRequired);
         let failure = Failure::of_connect("redis:6379", &std::io::Error::other(alert).into());
-        assert_eq!(failure.category, Category::Tls);
+        assert_eq!(failure.category, ErrorCategory::Tls);
     }
 
     #[test]
@@ -409,7 +413,7 @@ mod tests {
             "ERR unknown command `EVALSHA`, with args beginning with: `abc`, ",
         ] {
             let failure = Failure::of_call(&error(line));
-            assert_eq!(failure.category, Category::Config);
+            assert_eq!(failure.category, ErrorCategory::Config);
             assert!(failure.message.contains("EVALSHA"), "{failure:?}");
         }
         assert_eq!(

@@ -4,7 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use pawl_lock::{
     BackendError,
-    backend::{RenewRequest, Renewed},
+    backend::{RenewRequest, RenewResponse},
 };
 
 use super::{
@@ -13,7 +13,7 @@ use super::{
     connection::{Connection, Link},
     reply, unconfirmed,
 };
-use crate::{joint, joint::Joint};
+use crate::{batcher, batcher::Batcher};
 
 /// The maximum number of holds in a command. The server runs it for about a millisecond, and nothing else meanwhile.
 const MAX_JOINED: usize = 128;
@@ -21,7 +21,7 @@ const MAX_JOINED: usize = 128;
 /// Renews holds at one server.
 pub(super) struct Renewals {
     /// `None`: the hold must be renewed alone.
-    joint: Joint<RenewRequest, Result<Option<Renewed>, BackendError>>,
+    joint: Batcher<RenewRequest, Result<Option<RenewResponse>, BackendError>>,
     server: Arc<Server>,
 }
 
@@ -40,7 +40,7 @@ impl Renewals {
         is_clustered: bool,
     ) -> Self {
         Self {
-            joint: Joint::new(if is_clustered { 1 } else { MAX_JOINED }),
+            joint: Batcher::new(if is_clustered { 1 } else { MAX_JOINED }),
             server: Arc::new(Server {
                 link,
                 calls,
@@ -49,11 +49,16 @@ impl Renewals {
         }
     }
 
-    pub(super) async fn renew(&self, request: &RenewRequest) -> Result<Renewed, BackendError> {
+    pub(super) async fn renew(
+        &self,
+        request: &RenewRequest,
+    ) -> Result<RenewResponse, BackendError> {
         let server = Arc::clone(&self.server);
-        let renewed = self.joint.ask(request.clone(), move |requests| async move {
-            server.renew_all(&requests).await
-        });
+        let renewed = self
+            .joint
+            .submit(request.clone(), move |requests| async move {
+                server.renew_all(&requests).await
+            });
         match renewed.await {
             Some(Ok(Some(renewed))) => Ok(renewed),
             Some(Err(error)) => Err(error),
@@ -67,33 +72,37 @@ impl Server {
     async fn renew_all(
         &self,
         requests: &[RenewRequest],
-    ) -> Vec<Result<Option<Renewed>, BackendError>> {
+    ) -> Vec<Result<Option<RenewResponse>, BackendError>> {
         match self.ask(requests).await {
             Ok(answers) => answers.into_iter().map(Ok).collect(),
-            Err(error) => joint::for_each(error, requests.len()),
+            Err(error) => batcher::for_each(error, requests.len()),
         }
     }
 
-    async fn renew(&self, request: &RenewRequest) -> Result<Renewed, BackendError> {
+    async fn renew(&self, request: &RenewRequest) -> Result<RenewResponse, BackendError> {
         let mut answers = self.ask(std::slice::from_ref(request)).await?;
         answers.pop().flatten().ok_or_else(reply::not_understood)
     }
 
-    async fn ask(&self, requests: &[RenewRequest]) -> Result<Vec<Option<Renewed>>, BackendError> {
+    async fn ask(
+        &self,
+        requests: &[RenewRequest],
+    ) -> Result<Vec<Option<RenewResponse>>, BackendError> {
         let asked = self
             .link
-            .ask(|connection| async move { self.renew_over(&connection, requests).await });
-        Ok(asked.await?.answer)
+            .call(|connection| async move { self.renew_over(&connection, requests).await });
+        Ok(asked.await?.response)
     }
 
     async fn renew_over(
         &self,
         connection: &Arc<Connection>,
         requests: &[RenewRequest],
-    ) -> Result<Vec<Option<Renewed>>, BackendError> {
+    ) -> Result<Vec<Option<RenewResponse>>, BackendError> {
         let renewed = self.calls.renew_all(connection, requests, None).await?;
-        let is_extended =
-            |renewed: &Option<Renewed>| matches!(renewed, Some(Renewed::Extended { .. }));
+        let is_extended = |renewed: &Option<RenewResponse>| {
+            matches!(renewed, Some(RenewResponse::Extended { .. }))
+        };
         if renewed.iter().any(is_extended) {
             let shortest = requests
                 .iter()

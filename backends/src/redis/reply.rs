@@ -8,10 +8,10 @@ use std::time::Duration;
 use pawl_lock::{
     BackendError, BackendToken, FencingToken,
     backend::{
-        Abandoned, Acquired, Busy, Category, FenceVerdict, Granted, Holder, Inspection, Mark,
-        Outcome, Released, Renewed, Wanted,
+        AbandonResponse, AcquireResponse, BusyInfo, CallOutcome, ErrorCategory, FenceResult,
+        HoldGrant, Holder, KeyInspection, Mark, ReleaseResponse, RemoteWaiter, RenewResponse,
     },
-    lease::Mode,
+    lease::LockMode,
 };
 use redis::Value;
 
@@ -27,7 +27,7 @@ pub struct Probed {
 /// Reads any RESP value with one of the parsers of this module.
 ///
 /// # Errors
-/// [`Category::Protocol`] if the value is no text, or the parser refuses it.
+/// [`ErrorCategory::Protocol`] if the value is no text, or the parser refuses it.
 pub fn read<T>(value: &Value, parse: impl FnOnce(&str) -> Option<T>) -> Result<T, BackendError> {
     let text = match value {
         Value::BulkString(bytes) => std::str::from_utf8(bytes).ok(),
@@ -39,8 +39,8 @@ pub fn read<T>(value: &Value, parse: impl FnOnce(&str) -> Option<T>) -> Result<T
 /// The error for an answer that cannot be parsed.
 pub(super) fn not_understood() -> BackendError {
     BackendError::new(
-        Category::Protocol,
-        Outcome::Unknown,
+        ErrorCategory::Protocol,
+        CallOutcome::Unknown,
         "the Redis server answered something that is not understood",
     )
 }
@@ -59,17 +59,17 @@ fn token(word: &str) -> Option<BackendToken> {
     BackendToken::try_new(word.parse().ok()?).ok()
 }
 
-fn mode(word: &str) -> Option<Mode> {
+fn mode(word: &str) -> Option<LockMode> {
     match word {
-        "x" => Some(Mode::Exclusive),
-        "s" => Some(Mode::Shared),
+        "x" => Some(LockMode::Exclusive),
+        "s" => Some(LockMode::Shared),
         _ => None,
     }
 }
 
-fn wanted(text: &str) -> Option<Wanted> {
+fn wanted(text: &str) -> Option<RemoteWaiter> {
     let [letter, age] = words(text);
-    Some(Wanted {
+    Some(RemoteWaiter {
         mode: mode(letter)?,
         age: millis(age)?,
     })
@@ -88,16 +88,16 @@ fn holder(text: &str) -> Option<Holder> {
 }
 
 /// The answer to an attempt.
-pub fn acquired(text: &str) -> Option<Acquired> {
+pub fn acquired(text: &str) -> Option<AcquireResponse> {
     match words(text) {
-        ["granted", number, previous, waiter] => Some(Acquired::Granted(Granted {
+        ["granted", number, previous, waiter] => Some(AcquireResponse::Granted(HoldGrant {
             token: token(number)?,
             previous: token(previous),
             session: 0,
             valid_for: None,
             wanted: wanted(waiter),
         })),
-        ["busy", ahead, retry_in, shown] => Some(Acquired::Busy(Busy {
+        ["busy", ahead, retry_in, shown] => Some(AcquireResponse::Busy(BusyInfo {
             ahead: ahead.parse().ok(),
             retry_in: millis(retry_in).filter(|retry| !retry.is_zero()),
             holder: holder(shown),
@@ -108,14 +108,14 @@ pub fn acquired(text: &str) -> Option<Acquired> {
 }
 
 /// The answers to `requests` renewals. One that failed is `None`.
-pub fn renewed(text: &str, requests: usize) -> Option<Vec<Option<Renewed>>> {
+pub fn renewed(text: &str, requests: usize) -> Option<Vec<Option<RenewResponse>>> {
     let answers = text.lines().map(|line| match words(line) {
-        ["extended", number, waiter] => Some(Some(Renewed::Extended {
+        ["extended", number, waiter] => Some(Some(RenewResponse::Extended {
             token: token(number),
             wanted: wanted(waiter),
             valid_for: None,
         })),
-        ["ended", ..] => Some(Some(Renewed::NotOwner)),
+        ["ended", ..] => Some(Some(RenewResponse::NotOwner)),
         ["failed", ..] => Some(None),
         _ => None,
     });
@@ -124,11 +124,11 @@ pub fn renewed(text: &str, requests: usize) -> Option<Vec<Option<Renewed>>> {
 }
 
 /// The answer to a release, with the answer to the next attempt if the release had one.
-pub fn released(text: &str, has_next: bool) -> Option<Released> {
+pub fn released(text: &str, has_next: bool) -> Option<ReleaseResponse> {
     let [was_owner @ ("0" | "1"), next] = words(text) else {
         return None;
     };
-    Some(Released {
+    Some(ReleaseResponse {
         was_owner: was_owner == "1",
         next: if has_next {
             Some(acquired(next)?)
@@ -139,8 +139,8 @@ pub fn released(text: &str, has_next: bool) -> Option<Released> {
 }
 
 /// The answer to an abandonment.
-pub fn abandoned(text: &str) -> Option<Abandoned> {
-    (text == "settled").then_some(Abandoned::Settled)
+pub fn abandoned(text: &str) -> Option<AbandonResponse> {
+    (text == "settled").then_some(AbandonResponse::Settled)
 }
 
 /// The token of a hold after it was raised, if the hold exists.
@@ -152,19 +152,19 @@ pub fn raised(text: &str) -> Option<Option<BackendToken>> {
 }
 
 /// The holders of a key, and the number of its waiters.
-pub fn inspected(text: &str) -> Option<Inspection> {
+pub fn inspected(text: &str) -> Option<KeyInspection> {
     let mut lines = text.lines();
-    Some(Inspection {
+    Some(KeyInspection {
         waiters: lines.next()?.parse().ok()?,
         holders: lines.filter_map(holder).collect(),
     })
 }
 
 /// The answer of a fence.
-pub fn fenced(text: &str) -> Option<FenceVerdict> {
+pub fn fenced(text: &str) -> Option<FenceResult> {
     Some(match text.parse().ok()? {
-        0 => FenceVerdict::Newest,
-        highest => FenceVerdict::Stale {
+        0 => FenceResult::Newest,
+        highest => FenceResult::Stale {
             highest: FencingToken::try_new(highest).ok()?,
         },
     })

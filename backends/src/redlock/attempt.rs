@@ -8,8 +8,11 @@ use futures::{
 };
 use pawl_lock::{
     BackendError, BackendToken, HoldId, Instant, Key, Ttl,
-    backend::{Acquired, Attempt, Category, Granted, Outcome, ReleaseRequest, Released},
-    quorum::{Verdict, is_worth},
+    backend::{
+        AcquireRequest, AcquireResponse, CallOutcome, ErrorCategory, HoldGrant, ReleaseRequest,
+        ReleaseResponse,
+    },
+    quorum::{VoteResult, is_still_valid},
 };
 use tokio::{sync::oneshot, time::timeout};
 
@@ -28,15 +31,15 @@ struct Cast {
     /// Whether it had the hold that was to be released.
     was_owner: Option<bool>,
     /// Its vote on the attempt.
-    vote: Result<Acquired, BackendError>,
+    vote: Result<AcquireResponse, BackendError>,
 }
 
 /// Asks all nodes for a hold, and releases another one in the same step if there is one.
 pub(super) async fn attempt(
     nodes: &Arc<Nodes>,
     release: Option<ReleaseRequest>,
-    request: &Attempt,
-) -> Result<Released, BackendError> {
+    request: &AcquireRequest,
+) -> Result<ReleaseResponse, BackendError> {
     let start = nodes.clock.now();
     let proposed = nodes.proposed();
     nodes.note(request.ttl);
@@ -48,7 +51,7 @@ pub(super) async fn attempt(
     });
     let mut tally = Tally::new(nodes.quorum);
     let (mut owners, mut strangers, mut late) = (0, 0, Vec::new());
-    while tally.verdict() == Verdict::Open {
+    while tally.verdict() == VoteResult::Undecided {
         let Some((node, cast)) = answers.next().await else {
             late = tally.close();
             for node in &late {
@@ -66,7 +69,7 @@ pub(super) async fn attempt(
     let next = match settle(nodes, start, &request, &tally).await {
         Ok(token) => {
             finish(nodes, answers, &tally, &request);
-            Acquired::Granted(Granted {
+            AcquireResponse::Granted(HoldGrant {
                 token,
                 previous: tally.previous,
                 session: 0,
@@ -78,13 +81,13 @@ pub(super) async fn attempt(
             late.extend(tally.open());
             let is_clean = undo(nodes, &request, &tally, late, answers, patience).await;
             match failed {
-                Failed::Busy if is_clean => Acquired::Busy(tally.busy()),
+                Failed::Busy if is_clean => AcquireResponse::Busy(tally.busy()),
                 Failed::Busy => return Err(unsettled()),
                 Failed::Error(error) if is_clean => return Err(error),
                 Failed::Error(error) => {
                     return Err(BackendError::new(
                         error.category(),
-                        Outcome::Unknown,
+                        CallOutcome::Unknown,
                         error.to_string(),
                     ));
                 }
@@ -92,7 +95,7 @@ pub(super) async fn attempt(
         }
     };
     let unheard = nodes.quorum.nodes() - owners - strangers;
-    Ok(Released {
+    Ok(ReleaseResponse {
         was_owner: owners > 0 && nodes.quorum.is_majority(owners + unheard),
         next: Some(next),
     })
@@ -109,7 +112,7 @@ async fn cast(
     nodes: Arc<Nodes>,
     index: usize,
     release: Option<Arc<ReleaseRequest>>,
-    request: Arc<Attempt>,
+    request: Arc<AcquireRequest>,
     proposed: u64,
 ) -> (usize, Cast) {
     let node = nodes.node(index);
@@ -146,7 +149,7 @@ async fn cast(
                 .await
             {
                 Err(error) => unheard(error),
-                Ok(Released { was_owner, next }) => Cast {
+                Ok(ReleaseResponse { was_owner, next }) => Cast {
                     was_owner: Some(was_owner),
                     vote: match (next, refused) {
                         (Some(acquired), _) => Ok(acquired),
@@ -164,27 +167,27 @@ async fn cast(
 async fn settle(
     nodes: &Arc<Nodes>,
     start: Instant,
-    request: &Arc<Attempt>,
+    request: &Arc<AcquireRequest>,
     tally: &Tally,
 ) -> Result<BackendToken, Failed> {
     let token = match tally.verdict() {
-        Verdict::Granted(token) => token,
-        Verdict::Raise(largest) => {
+        VoteResult::Granted(token) => token,
+        VoteResult::Raise(largest) => {
             let granted = tally.granted.iter().map(|(node, _)| *node).collect();
             agree(nodes, &Claim::of(request), granted, largest).await?
         }
-        Verdict::Busy => return Err(Failed::Busy),
-        Verdict::Open | Verdict::Unreachable => {
+        VoteResult::Busy => return Err(Failed::Busy),
+        VoteResult::Undecided | VoteResult::Unreachable => {
             let error = nodes.unreachable(tally.answered(), &tally.errors);
             return Err(Failed::Error(error));
         }
     };
-    if is_worth(start, nodes.clock.now(), request.ttl) {
+    if is_still_valid(start, nodes.clock.now(), request.ttl) {
         return Ok(token);
     }
     Err(Failed::Error(BackendError::new(
-        Category::Timeout,
-        Outcome::NotApplied,
+        ErrorCategory::Timeout,
+        CallOutcome::NotApplied,
         "the Redis servers answered too late: nothing of the ttl is left",
     )))
 }
@@ -198,7 +201,7 @@ pub(super) struct Claim {
 }
 
 impl Claim {
-    fn of(request: &Attempt) -> Self {
+    fn of(request: &AcquireRequest) -> Self {
         Self {
             key: request.key.clone(),
             hold: request.hold,
@@ -252,7 +255,7 @@ pub(super) async fn agree(
 
 /// Lets the slow nodes grant what a majority has granted, in the background. Nodes that exceed their time are marked, because the
 /// call may take effect there at any later time.
-fn finish<F>(nodes: &Arc<Nodes>, mut rest: Answers<F>, tally: &Tally, request: &Attempt)
+fn finish<F>(nodes: &Arc<Nodes>, mut rest: Answers<F>, tally: &Tally, request: &AcquireRequest)
 where
     F: Future<Output = (usize, Cast)> + Send + 'static,
 {
@@ -281,7 +284,7 @@ where
 /// all nodes that granted have confirmed it. The attempt does not count at a node that has not.
 async fn undo<F>(
     nodes: &Arc<Nodes>,
-    request: &Arc<Attempt>,
+    request: &Arc<AcquireRequest>,
     tally: &Tally,
     silent: Vec<usize>,
     mut rest: Answers<F>,
@@ -316,7 +319,7 @@ where
                     tokio::select! {
                         answer = rest.next(), if is_open => match answer {
                             None => is_open = false,
-                            Some((node, cast)) if matches!(cast.vote, Ok(Acquired::Granted(_))) => {
+                            Some((node, cast)) if matches!(cast.vote, Ok(AcquireResponse::Granted(_))) => {
                                 taken.push(take_back(&nodes, node, &request));
                             }
                             // The node did not grant, so no command was sent that could undo a later grant.
@@ -334,7 +337,7 @@ where
 }
 
 /// Undoes the grant of one node, and returns whether the node confirmed it.
-async fn take_back(nodes: &Nodes, index: usize, request: &Attempt) -> bool {
+async fn take_back(nodes: &Nodes, index: usize, request: &AcquireRequest) -> bool {
     let node = nodes.node(index);
     let taken = async {
         let connection = node.connection().await?;
@@ -349,8 +352,8 @@ async fn take_back(nodes: &Nodes, index: usize, request: &Attempt) -> bool {
 
 fn unsettled() -> BackendError {
     BackendError::new(
-        Category::Timeout,
-        Outcome::Unknown,
+        ErrorCategory::Timeout,
+        CallOutcome::Unknown,
         "the vote was split, and not all Redis servers confirmed that their grant was undone",
     )
 }

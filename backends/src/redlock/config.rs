@@ -55,8 +55,8 @@ pub enum InvalidNodes {
 
 impl InvalidNodes {
     /// The kind of failure, for metrics.
-    pub const fn category(&self) -> pawl_lock::backend::Category {
-        pawl_lock::backend::Category::Config
+    pub const fn category(&self) -> pawl_lock::backend::ErrorCategory {
+        pawl_lock::backend::ErrorCategory::Config
     }
 }
 

@@ -5,7 +5,7 @@ use std::{collections::HashMap, sync::Arc, time::Duration};
 use parking_lot::{Mutex, MutexGuard};
 use pawl_lock::{
     BackendError, HoldId, Ttl,
-    backend::{Category, Finding, Outcome},
+    backend::{CallOutcome, ErrorCategory, Finding},
     quorum,
 };
 use tokio::time::Instant;
@@ -68,7 +68,7 @@ impl Node {
         longest: Ttl,
         allow_eviction: bool,
     ) -> Option<Finding> {
-        if !quorum::counts(connection.uptime(), longest) {
+        if !quorum::is_eligible(connection.uptime(), longest) {
             return Some(Finding {
                 reason: "NodeRestarted",
                 is_fatal: false,
@@ -92,16 +92,16 @@ impl Node {
     ) -> Option<BackendError> {
         if let Some(finding) = self.unfit(connection, longest, allow_eviction) {
             let category = match finding.reason {
-                "NodeRestarted" => Category::Unavailable,
-                _ => Category::Unsafe,
+                "NodeRestarted" => ErrorCategory::Unavailable,
+                _ => ErrorCategory::Unsafe,
             };
-            let error = BackendError::new(category, Outcome::NotApplied, finding.message);
+            let error = BackendError::new(category, CallOutcome::NotApplied, finding.message);
             return Some(error.with_reason(finding.reason));
         }
         self.is_doubted(hold).then(|| {
             BackendError::new(
-                Category::Unavailable,
-                Outcome::NotApplied,
+                ErrorCategory::Unavailable,
+                CallOutcome::NotApplied,
                 format!(
                     "an earlier call is still under way to the Redis server {}",
                     self.name()

@@ -14,7 +14,7 @@ use pawl_crds::conditions::reasons;
 use pawl_kit::clock::Clock;
 use pawl_lock::{
     BackendError, Ttl,
-    backend::{Category, Outcome},
+    backend::{CallOutcome, ErrorCategory},
     quorum::Quorum,
 };
 use tokio::{
@@ -167,16 +167,16 @@ impl Nodes {
     pub(super) fn unreachable(&self, answered: usize, errors: &[BackendError]) -> BackendError {
         // A cause that an administrator has to remove comes before a temporary one.
         let told = errors.iter().max_by_key(|error| match error.category() {
-            Category::Config | Category::Tls | Category::Unsafe => 3,
-            Category::Full => 2,
-            Category::Timeout => 0,
+            ErrorCategory::Config | ErrorCategory::Tls | ErrorCategory::Unsafe => 3,
+            ErrorCategory::Full => 2,
+            ErrorCategory::Timeout => 0,
             _ => 1,
         });
-        let category = told.map_or(Category::Timeout, BackendError::category);
+        let category = told.map_or(ErrorCategory::Timeout, BackendError::category);
         let reason = match category {
-            Category::Config => reasons::AUTH_FAILED,
-            Category::Tls => reasons::TLS_FAILED,
-            Category::Full => reasons::BACKEND_FULL,
+            ErrorCategory::Config => reasons::AUTH_FAILED,
+            ErrorCategory::Tls => reasons::TLS_FAILED,
+            ErrorCategory::Full => reasons::BACKEND_FULL,
             _ => reasons::QUORUM_LOST,
         };
         // The node's own reason is more specific, such as a missing database or an old version.
@@ -184,11 +184,11 @@ impl Nodes {
         let told = told.map_or("no answer in time".to_owned(), ToString::to_string);
         let is_open = errors
             .iter()
-            .any(|error| error.outcome() == Outcome::Unknown);
+            .any(|error| error.outcome() == CallOutcome::Unknown);
         let outcome = if is_open {
-            Outcome::Unknown
+            CallOutcome::Unknown
         } else {
-            Outcome::NotApplied
+            CallOutcome::NotApplied
         };
         BackendError::new(
             category,

@@ -4,14 +4,16 @@ use std::{sync::Arc, time::Duration};
 
 use pawl_lock::{
     BackendError, FencingToken, Key,
-    backend::{Category, FenceVerdict, Finding, Holder, Inspection, Mark, NewMark, Outcome},
+    backend::{
+        CallOutcome, ErrorCategory, FenceResult, Finding, Holder, KeyInspection, Mark, NewMark,
+    },
 };
 
 use super::{nodes::Nodes, tally::held};
 use crate::redis::{probe, reply::Probed};
 
 /// The holders of a key: those that a majority of the nodes reports.
-pub(super) async fn inspect(nodes: &Arc<Nodes>, key: &Key) -> Result<Inspection, BackendError> {
+pub(super) async fn inspect(nodes: &Arc<Nodes>, key: &Key) -> Result<KeyInspection, BackendError> {
     let quorum = nodes.quorum;
     let mut answers = nodes.ask(nodes.config.patience_without_ttl(), |nodes, index| {
         let key = key.clone();
@@ -41,7 +43,7 @@ pub(super) async fn inspect(nodes: &Arc<Nodes>, key: &Key) -> Result<Inspection,
     if !quorum.is_majority(answered) {
         return Err(nodes.unreachable(answered, &errors));
     }
-    Ok(Inspection {
+    Ok(KeyInspection {
         holders: held(quorum, shown),
         waiters,
     })
@@ -96,7 +98,7 @@ pub(super) async fn mark(
         return Ok(None);
     }
     let error = nodes.unreachable(with.max(without), &errors);
-    Err(error.with_outcome(Outcome::Unknown))
+    Err(error.with_outcome(CallOutcome::Unknown))
 }
 
 /// Whether a token is the newest: no node of a majority has seen a larger one. A larger token is written to a majority before it is
@@ -105,26 +107,26 @@ pub(super) async fn fence(
     nodes: &Arc<Nodes>,
     key: &Key,
     token: FencingToken,
-) -> Result<FenceVerdict, BackendError> {
+) -> Result<FenceResult, BackendError> {
     let mut presented = token;
     // Each round presents the largest token so far. Another round is needed only if other callers present larger ones meanwhile.
     for _ in 0..MAX_ROUNDS {
         let (answered, highest) = present(nodes, key, presented).await?;
         if highest <= presented {
             return Ok(if presented > token {
-                FenceVerdict::Stale { highest: presented }
+                FenceResult::Stale { highest: presented }
             } else {
-                FenceVerdict::Newest
+                FenceResult::Newest
             });
         }
         if nodes.quorum.is_majority(answered) {
-            return Ok(FenceVerdict::Stale { highest });
+            return Ok(FenceResult::Stale { highest });
         }
         presented = highest;
     }
     Err(BackendError::new(
-        Category::Unavailable,
-        Outcome::Unknown,
+        ErrorCategory::Unavailable,
+        CallOutcome::Unknown,
         "the fence's highest token changes too fast to be read: try again",
     ))
 }
@@ -154,8 +156,8 @@ async fn present(
                 ) {
                     None => Ok(verdict),
                     Some(finding) => Err(BackendError::new(
-                        Category::Unavailable,
-                        Outcome::Unknown,
+                        ErrorCategory::Unavailable,
+                        CallOutcome::Unknown,
                         finding.message,
                     )),
                 }
@@ -166,8 +168,8 @@ async fn present(
     let (mut seen, mut errors) = (Vec::new(), Vec::new());
     while !quorum.is_majority(seen.len()) {
         match answers.next().await {
-            Some((_, Ok(FenceVerdict::Newest))) => seen.push(token),
-            Some((_, Ok(FenceVerdict::Stale { highest }))) => seen.push(highest),
+            Some((_, Ok(FenceResult::Newest))) => seen.push(token),
+            Some((_, Ok(FenceResult::Stale { highest }))) => seen.push(highest),
             Some((_, Err(error))) => errors.push(error),
             None => break,
         }
@@ -206,7 +208,7 @@ pub(super) async fn check(nodes: &Arc<Nodes>) -> Result<Vec<Finding>, BackendErr
     let is_set_up = |error: &BackendError| {
         !matches!(
             error.category(),
-            Category::Config | Category::Tls | Category::Unsafe
+            ErrorCategory::Config | ErrorCategory::Tls | ErrorCategory::Unsafe
         )
     };
     if !nodes.quorum.is_majority(answered) && !errors.iter().all(is_set_up) {

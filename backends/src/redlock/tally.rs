@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use pawl_lock::{
     BackendError, BackendToken,
-    backend::{Acquired, Busy, Holder, Wanted},
-    quorum::{Ballot, Quorum, Verdict, Vote},
+    backend::{AcquireResponse, BusyInfo, Holder, RemoteWaiter},
+    quorum::{Ballot, Quorum, Vote, VoteResult},
 };
 
 /// The answers of the nodes to an attempt, so far.
@@ -17,11 +17,11 @@ pub struct Tally {
     pub granted: Vec<(usize, BackendToken)>,
     /// The largest token that these nodes had assigned before. Every majority has a node that knows the last hold.
     pub previous: Option<BackendToken>,
-    refusals: Vec<Busy>,
+    refusals: Vec<BusyInfo>,
     /// The errors of the others, including timeouts.
     pub errors: Vec<BackendError>,
     heard: Vec<bool>,
-    wanted: Option<Wanted>,
+    wanted: Option<RemoteWaiter>,
 }
 
 impl Tally {
@@ -40,16 +40,16 @@ impl Tally {
     }
 
     /// Adds the answer of a node. `node` is below [`Quorum::nodes`], and occurs once.
-    pub fn note(&mut self, node: usize, answer: Result<Acquired, BackendError>) {
+    pub fn note(&mut self, node: usize, answer: Result<AcquireResponse, BackendError>) {
         self.heard[node] = true;
         let vote = match answer {
-            Ok(Acquired::Granted(granted)) => {
+            Ok(AcquireResponse::Granted(granted)) => {
                 self.granted.push((node, granted.token));
                 self.previous = self.previous.max(granted.previous);
                 self.wanted = oldest(self.wanted, granted.wanted);
                 Vote::Granted(granted.token)
             }
-            Ok(Acquired::Busy(busy)) => {
+            Ok(AcquireResponse::Busy(busy)) => {
                 self.refusals.push(busy);
                 Vote::Refused
             }
@@ -73,8 +73,8 @@ impl Tally {
     }
 
     /// The result that follows from the answers.
-    pub fn verdict(&self) -> Verdict {
-        self.ballot.verdict()
+    pub fn verdict(&self) -> VoteResult {
+        self.ballot.result()
     }
 
     /// The nodes that have not answered.
@@ -90,17 +90,17 @@ impl Tally {
     }
 
     /// The oldest waiter that a node reported.
-    pub const fn wanted(&self) -> Option<Wanted> {
+    pub const fn wanted(&self) -> Option<RemoteWaiter> {
         self.wanted
     }
 
     /// The answer to an attempt that is refused.
-    pub fn busy(&self) -> Busy {
+    pub fn busy(&self) -> BusyInfo {
         let holders = || self.refusals.iter().filter_map(|busy| busy.holder.clone());
         // Without a majority, nodes differ because a hold is on its way to them or from them.
         let differing = || holders().max_by_key(|holder| holder.may_be_idle);
         let times = self.refusals.iter().filter_map(|busy| busy.retry_in);
-        Busy {
+        BusyInfo {
             holder: held(self.quorum, holders()).pop().or_else(differing),
             // Places serve notifications only, and have no order.
             ahead: None,
@@ -114,7 +114,10 @@ impl Tally {
 }
 
 /// The one that has been waiting for longer.
-pub(super) fn oldest(one: Option<Wanted>, other: Option<Wanted>) -> Option<Wanted> {
+pub(super) fn oldest(
+    one: Option<RemoteWaiter>,
+    other: Option<RemoteWaiter>,
+) -> Option<RemoteWaiter> {
     one.into_iter().chain(other).max_by_key(|wanted| wanted.age)
 }
 
@@ -142,14 +145,14 @@ pub fn held(quorum: Quorum, shown: impl IntoIterator<Item = Holder>) -> Vec<Hold
 
 #[cfg(test)]
 mod tests {
-    use pawl_lock::{Owner, backend::Granted, lease::Mode};
+    use pawl_lock::{Owner, backend::HoldGrant, lease::LockMode};
 
     use super::*;
 
     fn holder(token: u64, owner: &str, expires: u64) -> Holder {
         Holder {
             owner: Owner::try_new(owner).unwrap(),
-            mode: Mode::Exclusive,
+            mode: LockMode::Exclusive,
             token: BackendToken::try_new(token).ok(),
             held_for: None,
             expires_in: Some(Duration::from_secs(expires)),
@@ -157,8 +160,8 @@ mod tests {
         }
     }
 
-    fn refusal(holder: Holder) -> Result<Acquired, BackendError> {
-        Ok(Acquired::Busy(Busy {
+    fn refusal(holder: Holder) -> Result<AcquireResponse, BackendError> {
+        Ok(AcquireResponse::Busy(BusyInfo {
             retry_in: holder.expires_in,
             holder: Some(holder),
             ahead: Some(3),
@@ -172,7 +175,7 @@ mod tests {
         tally.note(0, refusal(holder(7, "before", 5)));
         tally.note(3, refusal(holder(9, "a loser of the vote", 1)));
         tally.note(1, refusal(holder(7, "after", 6)));
-        assert_eq!(tally.verdict(), Verdict::Busy);
+        assert_eq!(tally.verdict(), VoteResult::Busy);
         tally.note(2, refusal(holder(7, "before", 4)));
         let busy = tally.busy();
         assert_eq!(busy.holder, Some(holder(7, "after", 6)));
@@ -196,20 +199,20 @@ mod tests {
     #[test]
     fn the_late_are_silent_and_named() {
         let mut tally = Tally::new(Quorum::try_new(3).unwrap());
-        let granted = Granted {
+        let granted = HoldGrant {
             token: BackendToken::MIN,
             previous: None,
             session: 0,
             valid_for: None,
-            wanted: Some(Wanted {
-                mode: Mode::Shared,
+            wanted: Some(RemoteWaiter {
+                mode: LockMode::Shared,
                 age: Duration::from_secs(4),
             }),
         };
-        tally.note(1, Ok(Acquired::Granted(granted)));
+        tally.note(1, Ok(AcquireResponse::Granted(granted)));
         assert_eq!(tally.open(), [0, 2]);
         assert_eq!(tally.close(), [0, 2]);
-        assert_eq!(tally.verdict(), Verdict::Unreachable);
+        assert_eq!(tally.verdict(), VoteResult::Unreachable);
         assert_eq!((tally.answered(), tally.errors.len()), (1, 2));
         assert_eq!(tally.wanted(), granted.wanted);
     }

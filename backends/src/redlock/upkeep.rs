@@ -5,10 +5,10 @@ use std::sync::Arc;
 use pawl_lock::{
     BackendError, BackendToken,
     backend::{
-        AbandonRequest, Abandoned, Category, Outcome, ReleaseRequest, Released, RenewRequest,
-        Renewed,
+        AbandonRequest, AbandonResponse, CallOutcome, ErrorCategory, ReleaseRequest,
+        ReleaseResponse, RenewRequest, RenewResponse,
     },
-    quorum::is_worth,
+    quorum::is_still_valid,
 };
 
 use super::{
@@ -21,7 +21,7 @@ use super::{
 pub(super) async fn renew(
     nodes: &Arc<Nodes>,
     request: &RenewRequest,
-) -> Result<Renewed, BackendError> {
+) -> Result<RenewResponse, BackendError> {
     let start = nodes.clock.now();
     let quorum = nodes.quorum;
     nodes.note(request.ttl);
@@ -45,12 +45,12 @@ pub(super) async fn renew(
     let (mut longest, mut numbered) = (None, Vec::new());
     while let Some((node, answer)) = answers.next().await {
         match answer {
-            Ok(Renewed::Extended { wanted, token, .. }) => {
+            Ok(RenewResponse::Extended { wanted, token, .. }) => {
                 extended += 1;
                 numbered.extend(token.map(|token| (node, token)));
                 longest = oldest(longest, wanted);
             }
-            Ok(Renewed::NotOwner) => strangers += 1,
+            Ok(RenewResponse::NotOwner) => strangers += 1,
             Err(error) => errors.push(error),
         }
         let open = answers.open();
@@ -63,25 +63,25 @@ pub(super) async fn renew(
     }
     nodes.leave_rest(answers);
     if quorum.is_majority(strangers) {
-        return Ok(Renewed::NotOwner);
+        return Ok(RenewResponse::NotOwner);
     }
     if !quorum.is_majority(extended) {
         let error = nodes.unreachable(extended + strangers, &errors);
         return Err(BackendError::new(
             error.category(),
-            Outcome::Unknown,
+            CallOutcome::Unknown,
             error.to_string(),
         ));
     }
-    if !is_worth(start, nodes.clock.now(), request.ttl) {
+    if !is_still_valid(start, nodes.clock.now(), request.ttl) {
         return Err(BackendError::timeout());
     }
-    let token = if request.is_token_wanted {
+    let token = if request.needs_new_token {
         Some(number(nodes, &request, numbered).await?)
     } else {
         None
     };
-    Ok(Renewed::Extended {
+    Ok(RenewResponse::Extended {
         wanted: longest,
         token,
         valid_for: None,
@@ -110,8 +110,8 @@ async fn number(
         .map_err(|failed| match failed {
             Failed::Error(error) => error,
             Failed::Busy => BackendError::new(
-                Category::Unavailable,
-                Outcome::Unknown,
+                ErrorCategory::Unavailable,
+                CallOutcome::Unknown,
                 "the Redis servers did not agree on a new token in time",
             ),
         })
@@ -121,7 +121,7 @@ async fn number(
 pub(super) async fn release(
     nodes: &Arc<Nodes>,
     request: &ReleaseRequest,
-) -> Result<Released, BackendError> {
+) -> Result<ReleaseResponse, BackendError> {
     let quorum = nodes.quorum;
     let request = Arc::new(request.clone());
     let patience = nodes.config.patience_without_ttl();
@@ -147,13 +147,13 @@ pub(super) async fn release(
         let error = nodes.unreachable(ended, &errors);
         return Err(BackendError::new(
             error.category(),
-            Outcome::Unknown,
+            CallOutcome::Unknown,
             error.to_string(),
         ));
     }
     // The nodes without an answer may have been part of the hold's majority.
     let silent = quorum.nodes() - owners - strangers;
-    Ok(Released {
+    Ok(ReleaseResponse {
         was_owner: owners > 0 && quorum.is_majority(owners + silent),
         next: None,
     })
@@ -168,7 +168,7 @@ async fn let_go(
 ) -> Result<Option<bool>, BackendError> {
     let node = nodes.node(index);
     let connection = node.connection().await?;
-    let ended = if !request.rest.is_zero() {
+    let ended = if !request.remaining_min_hold.is_zero() {
         Some(nodes.calls.rest(&connection, request).await?.was_owner)
     } else if node.may_be_late() || node.is_doubted(request.hold) {
         let abandon = AbandonRequest {
@@ -197,7 +197,7 @@ async fn let_go(
 pub(super) async fn abandon(
     nodes: &Arc<Nodes>,
     request: &AbandonRequest,
-) -> Result<Abandoned, BackendError> {
+) -> Result<AbandonResponse, BackendError> {
     let quorum = nodes.quorum;
     let request = Arc::new(request.clone());
     let mut answers = nodes.ask(nodes.config.patience(request.ttl), |nodes, index| {
@@ -218,21 +218,21 @@ pub(super) async fn abandon(
     let (mut settled, mut errors) = (0, Vec::new());
     while !quorum.is_majority(settled) {
         match answers.next().await {
-            Some((_, Ok(Abandoned::Settled))) => settled += 1,
-            Some((_, Ok(Abandoned::Unsettled))) => {}
+            Some((_, Ok(AbandonResponse::Settled))) => settled += 1,
+            Some((_, Ok(AbandonResponse::Unsettled))) => {}
             Some((_, Err(error))) => errors.push(error),
             None => break,
         }
     }
     nodes.leave_rest(answers);
     if quorum.is_majority(settled) {
-        return Ok(Abandoned::Settled);
+        return Ok(AbandonResponse::Settled);
     }
     if errors
         .iter()
-        .any(|error| error.category() == Category::Config)
+        .any(|error| error.category() == ErrorCategory::Config)
     {
         return Err(nodes.unreachable(settled, &errors));
     }
-    Ok(Abandoned::Unsettled)
+    Ok(AbandonResponse::Unsettled)
 }

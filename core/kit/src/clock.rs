@@ -2,7 +2,7 @@
 //!
 //! Lock decisions depend on [`pawl_lock::Instant`], nanoseconds of `CLOCK_BOOTTIME`. It never goes back, and it counts
 //! the time in which the machine was suspended, so a holder that was suspended finds that its deadline has passed. Wall
-//! time ([`Wall`]) may jump and is for display only.
+//! time ([`WallTime`]) may jump and is for display only.
 
 use std::{fmt, str::FromStr, sync::Arc, time::Duration};
 
@@ -27,7 +27,7 @@ pub struct Clock(Source);
 #[derive(Clone)]
 enum Source {
     System,
-    /// Nanoseconds since boot, as the [`ClockHand`] sets them.
+    /// Nanoseconds since boot, as the [`ManualClockHandle`] sets them.
     Manual(watch::Receiver<u64>),
     Simulated(Arc<dyn Fn() -> Instant + Send + Sync>),
 }
@@ -40,7 +40,7 @@ impl fmt::Debug for Clock {
 
 /// Moves a manual clock. After it is dropped the clock stands still.
 #[derive(Debug)]
-pub struct ClockHand(watch::Sender<u64>);
+pub struct ManualClockHandle(watch::Sender<u64>);
 
 /// How often the clocks are read for one estimate of the wall time.
 const MAX_READS: usize = 8;
@@ -53,10 +53,10 @@ impl Clock {
         Self(Source::System)
     }
 
-    /// A clock for tests that only its [`ClockHand`] moves. It starts one hour after boot, at 2026-01-01T00:00:00Z.
-    pub fn manual() -> (Self, ClockHand) {
+    /// A clock for tests that only its [`ManualClockHandle`] moves. It starts one hour after boot, at 2026-01-01T00:00:00Z.
+    pub fn manual() -> (Self, ManualClockHandle) {
         let (hand, shown) = watch::channel(nanos(MANUAL_START));
-        (Self(Source::Manual(shown)), ClockHand(hand))
+        (Self(Source::Manual(shown)), ManualClockHandle(hand))
     }
 
     /// A clock for simulations that shows what `now` returns. Its wall time begins in 1970.
@@ -79,25 +79,25 @@ impl Clock {
     }
 
     /// The wall time. It may jump, so no lease may depend on it.
-    pub fn wall(&self) -> Wall {
+    pub fn wall(&self) -> WallTime {
         match &self.0 {
-            Source::System => Wall(jiff::Timestamp::now()),
+            Source::System => WallTime(jiff::Timestamp::now()),
             Source::Manual(shown) => {
                 let passed = Duration::from_nanos(*shown.borrow()).saturating_sub(MANUAL_START);
                 let start = jiff::Timestamp::from_second(MANUAL_WALL_START);
-                Wall(start.unwrap_or(jiff::Timestamp::UNIX_EPOCH)).plus(passed)
+                WallTime(start.unwrap_or(jiff::Timestamp::UNIX_EPOCH)).plus(passed)
             }
             Source::Simulated(now) => {
-                Wall(jiff::Timestamp::UNIX_EPOCH).plus(Duration::from_nanos(now().as_nanos()))
+                WallTime(jiff::Timestamp::UNIX_EPOCH).plus(Duration::from_nanos(now().as_nanos()))
             }
         }
     }
 
     /// An estimate of the wall time at the instant `at`. Estimates of one instant agree within a fraction of a millisecond, unless
     /// the wall clock is set.
-    pub fn wall_at(&self, at: Instant) -> Wall {
+    pub fn wall_at(&self, at: Instant) -> WallTime {
         // The thread may be interrupted between reading the two clocks, and the estimate would be wrong by that time.
-        let mut closest: Option<(Duration, Wall, Instant)> = None;
+        let mut closest: Option<(Duration, WallTime, Instant)> = None;
         for _ in 0..MAX_READS {
             let before = self.now();
             let wall = self.wall();
@@ -115,7 +115,7 @@ impl Clock {
     }
 
     /// The wall time at which the boot clock started. It changes only when the wall clock is set.
-    pub fn boot(&self) -> Wall {
+    pub fn boot(&self) -> WallTime {
         let now = self.now();
         self.wall_at(now)
             .minus(Duration::from_nanos(now.as_nanos()))
@@ -160,7 +160,7 @@ impl Clock {
     }
 }
 
-impl ClockHand {
+impl ManualClockHandle {
     /// Moves the clock ahead by `by`, and wakes the sleepers whose deadline it reaches.
     pub fn advance(&self, by: Duration) {
         self.0
@@ -170,9 +170,9 @@ impl ClockHand {
 
 /// A wall time in UTC, displayed as RFC 3339 with milliseconds: `2026-01-01T00:00:00.000Z`.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub struct Wall(jiff::Timestamp);
+pub struct WallTime(jiff::Timestamp);
 
-impl Wall {
+impl WallTime {
     /// This time plus `by`; saturates at the end of the range (year 9999).
     #[must_use]
     pub fn plus(self, by: Duration) -> Self {
@@ -209,7 +209,7 @@ impl Wall {
     }
 }
 
-impl FromStr for Wall {
+impl FromStr for WallTime {
     type Err = jiff::Error;
 
     /// Reads RFC 3339.
@@ -218,13 +218,13 @@ impl FromStr for Wall {
     }
 }
 
-impl fmt::Display for Wall {
+impl fmt::Display for WallTime {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{:.3}", self.0)
     }
 }
 
-impl Serialize for Wall {
+impl Serialize for WallTime {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         serializer.collect_str(self)
     }
@@ -360,7 +360,7 @@ mod tests {
         let since_boot = Duration::from_nanos(clock.now().as_nanos());
         assert_eq!(clock.wall().saturating_since(boot), since_boot);
         assert_eq!(boot.saturating_since(clock.wall()), Duration::ZERO);
-        let read: Wall = "2026-01-01T00:01:06.234567Z".parse().unwrap();
+        let read: WallTime = "2026-01-01T00:01:06.234567Z".parse().unwrap();
         assert_eq!(read, clock.wall());
         let now = Clock::system().wall().unix_seconds();
         assert!(now > MANUAL_WALL_START - 86_400 * 365, "{now}");

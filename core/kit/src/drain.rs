@@ -53,8 +53,8 @@ impl Drain {
     }
 
     /// A signal that reports the progress of this drain.
-    pub fn signal(&self) -> Signal {
-        Signal(self.0.subscribe())
+    pub fn signal(&self) -> DrainSignal {
+        DrainSignal(self.0.subscribe())
     }
 
     /// Begins the drain, unless it has begun already.
@@ -80,9 +80,9 @@ impl Drain {
 
 /// Reports when the drain begins. Await it (`signal.await` or `signal.draining().await`) or poll its phase.
 #[derive(Clone, Debug)]
-pub struct Signal(watch::Receiver<Phase>);
+pub struct DrainSignal(watch::Receiver<Phase>);
 
-impl Signal {
+impl DrainSignal {
     /// The current phase.
     pub fn phase(&self) -> Phase {
         let phase = *self.0.borrow();
@@ -122,7 +122,7 @@ impl Signal {
     }
 }
 
-impl IntoFuture for Signal {
+impl IntoFuture for DrainSignal {
     type Output = ();
     type IntoFuture = Pin<Box<dyn Future<Output = ()> + Send>>;
 

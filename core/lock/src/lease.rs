@@ -14,7 +14,7 @@ pub struct LeaseRef(pub u64);
 
 /// How many owners a key may have at once.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default)]
-pub enum Mode {
+pub enum LockMode {
     /// One.
     #[default]
     Exclusive,
@@ -22,7 +22,7 @@ pub enum Mode {
     Shared,
 }
 
-impl Mode {
+impl LockMode {
     /// Whether owners with these two modes may own a key at the same time.
     pub const fn is_compatible(self, other: Self) -> bool {
         matches!((self, other), (Self::Shared, Self::Shared))
@@ -37,7 +37,7 @@ impl Mode {
     }
 }
 
-impl fmt::Display for Mode {
+impl fmt::Display for LockMode {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(self.as_str())
     }
@@ -45,7 +45,7 @@ impl fmt::Display for Mode {
 
 /// The order in which waiters are served.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default)]
-pub enum Order {
+pub enum QueueOrder {
     /// First come, first served, across all sidecars.
     #[default]
     Fifo,
@@ -53,12 +53,12 @@ pub enum Order {
     Any,
 }
 
-/// How often local waiters may overtake a remote one under [`Order::Any`].
+/// How often local waiters may overtake a remote one under [`QueueOrder::Any`].
 pub const MAX_LOCAL_PASSES: u8 = 16;
 
 /// The party that renews a lease.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default)]
-pub enum Renew {
+pub enum RenewMode {
     /// The sidecar, until release, `maxHold` or the idle limit.
     #[default]
     Auto,
@@ -134,13 +134,13 @@ pub enum LeaseState {
 
 /// A lease as it is granted.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Grant {
+pub struct LeaseGrant {
     /// The number of the lease.
     pub lease: LeaseRef,
     /// Its fencing token.
     pub token: FencingToken,
     /// Its mode.
-    pub mode: Mode,
+    pub mode: LockMode,
     /// Its time to live: each renewal extends it by this much.
     pub ttl: Ttl,
     /// When it ends unless it is renewed. Always later than the instant of the grant.
@@ -157,7 +157,7 @@ pub struct LeaseView {
     /// Its fencing token.
     pub token: FencingToken,
     /// Its mode.
-    pub mode: Mode,
+    pub mode: LockMode,
     /// Its time to live.
     pub ttl: Ttl,
     /// When it ends unless it is renewed.

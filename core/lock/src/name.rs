@@ -268,13 +268,13 @@ impl fmt::Debug for HoldId {
 /// Makes the [`HoldId`]s of one slot. An id consists of 64 random bits of the process, the 32-bit number of the slot
 /// and a 32-bit count of its attempts.
 #[derive(Clone, Debug)]
-pub struct HoldIds {
+pub struct HoldIdGenerator {
     process: u64,
     slot: u32,
     attempts: u32,
 }
 
-impl HoldIds {
+impl HoldIdGenerator {
     /// Ids for slot number `slot` of a process. The process draws `process` from the system's random source when it
     /// starts. Each slot needs a number of its own, also one that replaces an earlier slot of the same key.
     pub const fn new(process: u64, slot: u32) -> Self {
@@ -369,11 +369,11 @@ mod tests {
 
     #[test]
     fn ids_of_attempts_are_unique_and_can_be_read_back() {
-        let mut ids = HoldIds::new(0xfeed, 3);
+        let mut ids = HoldIdGenerator::new(0xfeed, 3);
         let (one, two) = (ids.next_id(), ids.next_id());
         assert_ne!(one, two);
-        assert_ne!(one, HoldIds::new(0xfeed, 4).next_id());
-        assert_ne!(one, HoldIds::new(0xbeef, 3).next_id());
+        assert_ne!(one, HoldIdGenerator::new(0xfeed, 4).next_id());
+        assert_ne!(one, HoldIdGenerator::new(0xbeef, 3).next_id());
         assert_eq!(HoldId::parse(&one.to_string()), Some(one));
         assert_eq!(HoldId::parse("12"), None);
         assert_eq!(HoldId::parse(&"g".repeat(32)), None);

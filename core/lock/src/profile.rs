@@ -9,22 +9,22 @@ use crate::time::Ttl;
 
 /// The properties of a backend.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Profile {
+pub struct BackendProfile {
     /// Its name in policies, metrics and documents: `redis`, `redlock`, `postgres`, …
     pub name: &'static str,
     /// The exclusion that it promises.
-    pub class: Class,
+    pub class: SafetyClass,
     /// Whether it keeps a queue for all sidecars, which [`Order::Fifo`](crate::lease::Order::Fifo) needs.
-    pub is_queued: bool,
+    pub has_queue: bool,
     /// The shortest ttl that it supports.
     pub min_ttl: Ttl,
     /// How often a slot asks again for its place in the queue. An event of the backend makes a waiter faster than that, so this
     /// matters only if an event was lost. The slot adds jitter.
-    pub poll: Duration,
+    pub poll_interval: Duration,
     /// When the hold of a sidecar that died ends.
-    pub expiry: Expiry,
+    pub expiry: ExpiryMode,
     /// Whether a sidecar may keep a hold for a while without a lease. The backend shows that to others.
-    pub keeps_idle: bool,
+    pub supports_retention: bool,
     /// The round trips of an acquire of a free key and of its release, by a sidecar that used the key before. Tests of each
     /// backend count them.
     pub round_trips: usize,
@@ -34,7 +34,7 @@ pub struct Profile {
 
 /// The exclusion that a backend promises.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
-pub enum Class {
+pub enum SafetyClass {
     /// At most one owner believes that it holds the key, whatever fails.
     Safe,
     /// The same, unless the server loses data or its clock jumps; safe with fencing at the resource.
@@ -45,7 +45,7 @@ pub enum Class {
 
 /// When the hold of a sidecar that died ends.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
-pub enum Expiry {
+pub enum ExpiryMode {
     /// At the end of its ttl, by the server's clock.
     Ttl,
     /// When another sidecar has seen it unchanged for its ttl, because the server does not count the time.
@@ -55,16 +55,16 @@ pub enum Expiry {
 /// Keeps the wait after a lost event short, and costs one call a second for each key that a sidecar waits for.
 const POLL: Duration = Duration::from_secs(1);
 
-impl Profile {
+impl BackendProfile {
     /// One Redis, or one that Sentinels or a Redis Cluster lead to.
     pub const REDIS: Self = Self {
         name: "redis",
-        class: Class::BestEffort,
-        is_queued: true,
+        class: SafetyClass::BestEffort,
+        has_queue: true,
         min_ttl: Ttl::MIN,
-        poll: POLL,
-        expiry: Expiry::Ttl,
-        keeps_idle: true,
+        poll_interval: POLL,
+        expiry: ExpiryMode::Ttl,
+        supports_retention: true,
         round_trips: 2,
         exception: "the server loses its data, or its clock jumps",
     };
@@ -78,14 +78,14 @@ impl Profile {
     /// Several independent Redis servers. They have no common order of requests, so there is no queue.
     pub const REDLOCK: Self = Self {
         name: "redlock",
-        is_queued: false,
+        has_queue: false,
         exception: "nodes lose their data, or a clock jumps ahead",
         ..Self::REDIS
     };
     /// `PostgreSQL`, in both modes.
     pub const POSTGRES: Self = Self {
         name: "postgres",
-        class: Class::Safe,
+        class: SafetyClass::Safe,
         exception: "its clock is stepped ahead, or a former primary is not shut off",
         ..Self::REDIS
     };
@@ -94,7 +94,7 @@ impl Profile {
         name: "etcd",
         min_ttl: Ttl::nearest(Duration::from_secs(1)),
         exception: "its keys are edited or deleted, or a restore is not detected",
-        expiry: Expiry::Observed,
+        expiry: ExpiryMode::Observed,
         ..Self::POSTGRES
     };
     /// `ZooKeeper`. Each renewal waits for the disks of a majority.
@@ -107,30 +107,30 @@ impl Profile {
     pub const KUBERNETES: Self = Self {
         name: "kubernetes",
         min_ttl: Ttl::nearest(Duration::from_secs(5)),
-        poll: Duration::from_secs(5),
-        expiry: Expiry::Observed,
-        keeps_idle: false,
+        poll_interval: Duration::from_secs(5),
+        expiry: ExpiryMode::Observed,
+        supports_retention: false,
         exception: "its Lease is edited or deleted, or a backup is restored",
         ..Self::POSTGRES
     };
     /// A bucket of S3, Google Cloud Storage or Azure. It notifies no holder of a waiter, so no hold is kept idle.
     pub const BUCKET: Self = Self {
         name: "bucket",
-        poll: POLL,
+        poll_interval: POLL,
         exception: "its objects are edited, deleted or restored",
         ..Self::KUBERNETES
     };
     /// The memory of one sidecar.
     pub const MEMORY: Self = Self {
         name: "memory",
-        class: Class::Local,
+        class: SafetyClass::Local,
         round_trips: 0,
         exception: "its callers use different sidecars",
         ..Self::REDIS
     };
 }
 
-impl Class {
+impl SafetyClass {
     /// Its name in documents and reports.
     pub const fn as_str(self) -> &'static str {
         match self {
@@ -141,13 +141,13 @@ impl Class {
     }
 }
 
-impl fmt::Display for Class {
+impl fmt::Display for SafetyClass {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(self.as_str())
     }
 }
 
-impl fmt::Display for Expiry {
+impl fmt::Display for ExpiryMode {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::Ttl => "after the ttl",

@@ -6,12 +6,12 @@
 //! # Why it is correct
 //! * **Exclusion.** A hold is granted when a majority granted it. Any two majorities share a node, and a node grants
 //!   one exclusive hold at a time. A node that lost its memory would break this, so a restarted node does not count
-//!   until the longest hold that it may have lost has expired ([`counts`]).
+//!   until the longest hold that it may have lost has expired ([`is_eligible`]).
 //! * **Tokens.** A node assigns each number to at most one hold, and its numbers increase. A hold's token is a number
 //!   that a *majority* assigned to it. Two holds cannot both have the same number from a majority. A later hold shares
 //!   a node with the majority of every earlier one, and that node's numbers are larger by then. If the first answers do
-//!   not agree, the nodes are asked to assign the largest number ([`Verdict::Raise`]) until a majority does.
-//! * **Validity.** A grant is valid for what is left of the ttl when it is answered ([`is_worth`]).
+//!   not agree, the nodes are asked to assign the largest number ([`VoteResult::Raise`]) until a majority does.
+//! * **Validity.** A grant is valid for what is left of the ttl when it is answered ([`is_still_valid`]).
 //!
 //! Source: <https://redis.io/docs/latest/develop/use/patterns/distributed-locks/>. The tokens, and the rule that a
 //! restarted node does not count at first, are additions of this crate.
@@ -52,9 +52,9 @@ pub enum Vote {
 
 /// The result of the votes so far.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Verdict {
+pub enum VoteResult {
     /// Not decided yet.
-    Open,
+    Undecided,
     /// A majority granted the hold and assigned this token to it.
     Granted(BackendToken),
     /// A majority granted the hold, but does not agree on its token: the nodes must be asked to assign this one, the
@@ -151,7 +151,7 @@ impl Ballot {
 
     /// The result of the votes so far. It is final as early as possible, so that callers wait for a slow node only
     /// while its vote matters.
-    pub fn verdict(&self) -> Verdict {
+    pub fn result(&self) -> VoteResult {
         let Self {
             quorum,
             granted,
@@ -160,24 +160,24 @@ impl Ballot {
         } = self;
         if quorum.is_majority(granted.len()) {
             if let Some(token) = quorum.agreed(granted) {
-                return Verdict::Granted(token);
+                return VoteResult::Granted(token);
             }
             if let Some(largest) = granted.iter().max() {
-                return Verdict::Raise(*largest);
+                return VoteResult::Raise(*largest);
             }
         }
         let open = quorum.nodes() - self.voted();
         if quorum.is_majority(granted.len() + open) {
-            return Verdict::Open;
+            return VoteResult::Undecided;
         }
         if quorum.is_majority(granted.len() + refused) {
-            return Verdict::Busy;
+            return VoteResult::Busy;
         }
         // The nodes that have not answered decide whether the key is busy or too few nodes are reachable.
         if quorum.is_majority(quorum.nodes() - silent) {
-            return Verdict::Open;
+            return VoteResult::Undecided;
         }
-        Verdict::Unreachable
+        VoteResult::Unreachable
     }
 
     /// Estimates when a majority will be free. `refusals` has the retry hints of the nodes that refused: if two votes
@@ -193,19 +193,19 @@ impl Ballot {
 /// expired.
 ///
 /// `uptime` is in whole seconds of the node's clock, so [`UPTIME_GRANULARITY`] is subtracted.
-pub fn counts(uptime: Duration, max_ttl: Ttl) -> bool {
+pub fn is_eligible(uptime: Duration, max_ttl: Ttl) -> bool {
     uptime.saturating_sub(UPTIME_GRANULARITY) > max_ttl.as_duration()
 }
 
 /// Whether a grant that was requested at `start` with `ttl` is still valid.
-pub fn is_worth(start: Instant, now: Instant, ttl: Ttl) -> bool {
-    !Deadline::after(start, ttl).is_over(now)
+pub fn is_still_valid(start: Instant, now: Instant, ttl: Ttl) -> bool {
+    !Deadline::after(start, ttl).has_passed(now)
 }
 
 /// Limits a caller's proposal to [`CLOCK_TOLERANCE`] around the node's own clock, `clock_millis`. A caller whose clock
 /// is wrong by years can therefore neither exhaust a key's numbers nor, once the node has deleted the key's record,
 /// make them fall.
-pub fn bounded(proposed: u64, clock_millis: u64) -> u64 {
+pub fn clamp_proposal(proposed: u64, clock_millis: u64) -> u64 {
     let tolerance = u64::try_from(CLOCK_TOLERANCE.as_millis()).unwrap_or(u64::MAX);
     proposed.clamp(
         clock_millis.saturating_sub(tolerance),
@@ -214,7 +214,7 @@ pub fn bounded(proposed: u64, clock_millis: u64) -> u64 {
 }
 
 /// The number that a node assigns to a new hold: above its last one, and never below the caller's proposal after
-/// [`bounded`]. The proposal is the caller's wall clock in milliseconds, so that numbers increase even if the node lost
+/// [`clamp_proposal`]. The proposal is the caller's wall clock in milliseconds, so that numbers increase even if the node lost
 /// its memory, and are mostly the same at all nodes.
 pub fn assign(last: u64, proposed: u64) -> u64 {
     proposed.max(last.saturating_add(1))

@@ -1,6 +1,6 @@
 //! The record of one key, and the decisions on it, for every server that writes a value only if its version still stands.
 //!
-//! A [`Claim`] is an attempt that holds the key, if it has a token, or waits for it. A [`Draft`] is a record with the changes of
+//! A [`Claim`] is an attempt that holds the key, if it has a token, or waits for it. A [`RecordUpdate`] is a record with the changes of
 //! one call. They take effect only if the server still has the version that they were drafted on. So every decision may assume
 //! that its record is the newest, however old it is.
 //!
@@ -22,16 +22,16 @@ use serde_json::{Map, Value};
 
 use crate::{
     FencingToken, HoldId, Key, Owner, Ttl,
-    backend::{Attempt, FenceVerdict},
-    lease::Mode,
+    backend::{AcquireRequest, FenceResult},
+    lease::LockMode,
 };
-pub use draft::{Draft, Need, View};
-use heartbeat::Anchor;
+use heartbeat::HeartbeatRef;
+pub use update::{HeartbeatQuery, RecordUpdate, UpdateContext};
 
-mod draft;
-mod form;
+mod codec;
 pub mod heartbeat;
 mod overdue;
+mod update;
 
 /// The newest format that is understood.
 pub const FORMAT: u32 = 1;
@@ -43,7 +43,7 @@ pub const MAX_BYTES: usize = 260_000;
 /// The record of one key.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Record {
+pub struct LockRecord {
     /// The format that it was written in.
     format: u32,
     /// The key. Some servers know the record only by a hash of it.
@@ -58,8 +58,8 @@ pub struct Record {
     /// The holders, then the waiters in the order of the queue.
     pub claims: Vec<Claim>,
     /// The mark of the last run that is done.
-    #[serde(default, skip_serializing_if = "form::is_default")]
-    done: Option<Done>,
+    #[serde(default, skip_serializing_if = "codec::is_default")]
+    done: Option<StoredMark>,
     #[serde(flatten)]
     unknown: Map<String, Value>,
 }
@@ -68,7 +68,7 @@ pub struct Record {
 /// the processes that could observe it.
 #[derive(Clone, Copy, PartialEq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-struct Done {
+struct StoredMark {
     token: u64,
     since_ms: i64,
     until_ms: i64,
@@ -79,67 +79,67 @@ struct Done {
 #[serde(rename_all = "camelCase")]
 pub struct Claim {
     /// The attempt.
-    #[serde(with = "form::text")]
+    #[serde(with = "codec::text")]
     pub id: HoldId,
     /// The display name of the owner.
-    #[serde(with = "form::text")]
+    #[serde(with = "codec::text")]
     pub owner: Owner,
     /// Its token; 0 if it waits.
-    #[serde(default, skip_serializing_if = "form::is_default")]
+    #[serde(default, skip_serializing_if = "codec::is_default")]
     pub token: u64,
     /// Exclusive or shared.
     #[serde(
         rename = "shared",
-        with = "form::shared",
+        with = "codec::shared",
         default,
-        skip_serializing_if = "form::is_default"
+        skip_serializing_if = "codec::is_default"
     )]
-    pub mode: Mode,
+    pub mode: LockMode,
     /// When it was granted, or when its caller arrived, in milliseconds since 1970. For the order of the queue and for
     /// display.
     pub since_ms: i64,
     /// How long it holds the key if it is not written again.
-    #[serde(rename = "ttlMs", with = "form::millis")]
+    #[serde(rename = "ttlMs", with = "codec::millis")]
     pub ttl: Duration,
     /// How long its place in the queue lasts.
     #[serde(
         rename = "keepMs",
-        with = "form::millis",
+        with = "codec::millis",
         default,
-        skip_serializing_if = "form::is_default"
+        skip_serializing_if = "codec::is_default"
     )]
     pub keep: Duration,
-    /// [`Record::revision`] when its owner last wrote it.
+    /// [`LockRecord::revision`] when its owner last wrote it.
     pub revision: u64,
     /// Whether a release passed the key on to it. Its owner may be dead, so it lasts no longer than a place until its owner writes it.
-    #[serde(default, skip_serializing_if = "form::is_default")]
+    #[serde(default, skip_serializing_if = "codec::is_default")]
     pub is_given: bool,
     /// Whether its sidecar may keep it without a lease.
-    #[serde(default, skip_serializing_if = "form::is_default")]
+    #[serde(default, skip_serializing_if = "codec::is_default")]
     pub may_idle: bool,
     /// The heartbeat that extends it.
-    #[serde(default, skip_serializing_if = "form::is_default")]
-    pub heartbeat: Option<Anchor>,
+    #[serde(default, skip_serializing_if = "codec::is_default")]
+    pub heartbeat: Option<HeartbeatRef>,
     /// The end of its `minHold` in milliseconds since 1970, if it was released before. The wall clock counts here, because a process that
     /// tries once cannot observe how long ago that was.
-    #[serde(default, skip_serializing_if = "form::is_default")]
+    #[serde(default, skip_serializing_if = "codec::is_default")]
     pub rests_until_ms: Option<i64>,
     #[serde(flatten)]
     unknown: Map<String, Value>,
 }
 
 /// A record as it is stored.
-pub trait Form: Serialize + DeserializeOwned {
+pub trait RecordCodec: Serialize + DeserializeOwned {
     /// Parses a stored value.
     ///
     /// # Errors
-    /// [`Unreadable`].
-    fn parse(value: &[u8]) -> Result<Self, Unreadable> {
-        form::parse(value)
+    /// [`RecordParseError`].
+    fn parse(value: &[u8]) -> Result<Self, RecordParseError> {
+        codec::parse(value)
     }
 
     /// The value to store.
-    fn value(&self) -> Vec<u8> {
+    fn encode(&self) -> Vec<u8> {
         // Fails only for maps whose keys are not texts.
         serde_json::to_vec(self).unwrap_or_default()
     }
@@ -147,11 +147,11 @@ pub trait Form: Serialize + DeserializeOwned {
 
 /// The version of a stored value, as the server names it.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
-pub struct Version(pub Arc<str>);
+pub struct RecordVersion(pub Arc<str>);
 
 /// The reason why a stored value is not used.
 #[derive(Debug, thiserror::Error)]
-pub enum Unreadable {
+pub enum RecordParseError {
     /// A newer version of Pawl wrote it.
     #[error("it has the format {0}, and this version of Pawl knows {FORMAT}: upgrade")]
     Format(u32),
@@ -168,7 +168,7 @@ pub enum Unreadable {
 
 /// The reason why a record cannot be written.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
-pub enum NoRoom {
+pub enum CapacityError {
     /// It has [`MAX_CLAIMS`].
     #[error("{MAX_CLAIMS} sidecars hold the key or wait for it: ask again later, or use more keys")]
     Claims,
@@ -177,7 +177,7 @@ pub enum NoRoom {
     Tokens,
 }
 
-impl Default for Record {
+impl Default for LockRecord {
     fn default() -> Self {
         Self {
             format: FORMAT,
@@ -192,14 +192,14 @@ impl Default for Record {
     }
 }
 
-impl Form for Record {
+impl RecordCodec for LockRecord {
     // Not the default method, so that it is compiled with this crate, which tests optimize.
-    fn parse(value: &[u8]) -> Result<Self, Unreadable> {
-        form::parse(value)
+    fn parse(value: &[u8]) -> Result<Self, RecordParseError> {
+        codec::parse(value)
     }
 }
 
-impl Record {
+impl LockRecord {
     /// The parts that are observed: each claim, by its last write.
     pub fn parts(&self) -> impl Iterator<Item = (HoldId, u64)> {
         self.claims.iter().map(|claim| (claim.id, claim.revision))
@@ -223,7 +223,7 @@ impl Record {
 }
 
 impl Claim {
-    fn new(request: &Attempt, since_ms: i64) -> Self {
+    fn new(request: &AcquireRequest, since_ms: i64) -> Self {
         Self {
             id: request.hold,
             owner: request.owner.clone(),
@@ -231,7 +231,9 @@ impl Claim {
             mode: request.mode,
             since_ms,
             ttl: request.ttl.as_duration(),
-            keep: request.place.map_or(Duration::ZERO, |place| place.keep),
+            keep: request
+                .queue_entry
+                .map_or(Duration::ZERO, |place| place.ttl),
             revision: 0,
             is_given: false,
             may_idle: request.may_idle,
@@ -252,7 +254,7 @@ impl Claim {
     }
 
     /// How long it lasts after a write.
-    pub fn lasts(&self) -> Duration {
+    pub fn lifetime(&self) -> Duration {
         match (self.is_held(), self.is_given) {
             (true, false) => self.ttl,
             (true, true) => self.ttl.min(self.keep),
@@ -265,7 +267,7 @@ impl Claim {
 /// lock's writes.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Fence {
+pub struct FenceRecord {
     format: u32,
     /// The key.
     pub key: String,
@@ -274,19 +276,19 @@ pub struct Fence {
     pub written_ms: i64,
 }
 
-impl Form for Fence {}
+impl RecordCodec for FenceRecord {}
 
-impl Fence {
+impl FenceRecord {
     /// Compares a token with the highest one so far. Returns the fence to store, if that must change.
     pub fn present(
         key: &Key,
         known: Option<&Self>,
         token: FencingToken,
         wall: i64,
-    ) -> (FenceVerdict, Option<Self>) {
+    ) -> (FenceResult, Option<Self>) {
         let highest = known.map_or(0, |known| known.highest);
         match FencingToken::try_new(highest) {
-            Ok(highest) if token < highest => (FenceVerdict::Stale { highest }, None),
+            Ok(highest) if token < highest => (FenceResult::Stale { highest }, None),
             _ => {
                 let fence = Self {
                     format: FORMAT,
@@ -294,7 +296,7 @@ impl Fence {
                     highest: token.get(),
                     written_ms: wall,
                 };
-                (FenceVerdict::Newest, Some(fence))
+                (FenceResult::Newest, Some(fence))
             }
         }
     }
@@ -303,15 +305,15 @@ impl Fence {
 /// The last time at which a process did what one does for all: it deleted unused records.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Sweep {
+pub struct SweepRecord {
     format: u32,
     /// In milliseconds since 1970.
     pub written_ms: i64,
 }
 
-impl Form for Sweep {}
+impl RecordCodec for SweepRecord {}
 
-impl Sweep {
+impl SweepRecord {
     /// A sweep that begins now.
     pub const fn at(wall: i64) -> Self {
         Self {
@@ -323,15 +325,15 @@ impl Sweep {
 
 /// The highest token of deleted records.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct Floor {
+pub struct FloorRecord {
     format: u32,
     /// All later grants have larger tokens.
     pub token: u64,
 }
 
-impl Form for Floor {}
+impl RecordCodec for FloorRecord {}
 
-impl Floor {
+impl FloorRecord {
     /// A floor at this token.
     pub const fn at(token: u64) -> Self {
         Self {

@@ -1,8 +1,8 @@
 //! The state machine of one (policy, key): a queue of local waiters, at most one backend call in flight, and a hold
 //! with the leases that it serves.
 //!
-//! A slot has no clock and performs no I/O: [`Slot::on`] takes an instant and an [`Event`] and appends [`Action`]s. Its
-//! driver sends [`Event::Tick`] at [`Slot::next_wake`] and forwards the events of the backend. A late tick is safe,
+//! A slot has no clock and performs no I/O: [`Slot::handle`] takes an instant and an [`SlotEvent`] and appends [`SlotAction`]s. Its
+//! driver sends [`SlotEvent::Tick`] at [`Slot::next_wake`] and forwards the events of the backend. A late tick is safe,
 //! because every answer is computed against the deadline.
 //!
 //! # Rules
@@ -24,7 +24,7 @@
 //! 7. **Retain.** A hold without leases and waiters is released at once, unless this sidecar acquired it within `retain` after
 //!    another use of the key, and no other sidecar held or wanted it in between. Such a hold is marked at the backend when it
 //!    is acquired. It is kept for `retain`, or until another sidecar wants it, and is not renewed beyond that time. The driver
-//!    stops retention for new holds while it does not pay ([`Retention`]).
+//!    stops retention for new holds while it does not pay ([`RetentionStats`]).
 //! 8. **Modes.** A hold serves leases of its own mode only. Shared leases are served together, up to the first
 //!    exclusive waiter (local or remote) in the queue.
 //! 9. **Lock delay.** After a lease ended without a release, the hold serves nobody for `lock_delay`. It is kept and
@@ -53,21 +53,24 @@
 
 use std::{sync::Arc, time::Duration};
 
-pub use action::{Action, Call, Confirmation, LeaseChange, Refusal, RenewRefusal};
+pub use action::{
+    AcquireRefusal, BackendCall, LeaseChange, ReleaseConfirmation, RenewRefusal, SlotAction,
+};
 pub use event::{
-    Backoff, CallAnswer, CallId, Event, Farewell, NewWaiter, RenewId, Terms, WaiterId,
+    Backoff, CallId, CallResponse, NewWaiter, RenewId, ShutdownMode, SlotConfig, SlotEvent,
+    WaiterId,
 };
 use jitter::Jitter;
 use leases::Leases;
 use phase::{Hold, Phase, Remote};
 use queue::{Queue, Waiter};
-pub use retention::Retention;
+pub use retention::RetentionStats;
 use serve::Admission;
 
 use crate::{
-    backend::{BackendError, Busy},
-    lease::{LeaseRef, LeaseView, LossReason, Order},
-    name::{HoldIds, Key},
+    backend::{BackendError, BusyInfo},
+    lease::{LeaseRef, LeaseView, LossReason, QueueOrder},
+    name::{HoldIdGenerator, Key},
     time::Instant,
     token::BackendToken,
 };
@@ -89,8 +92,8 @@ mod view;
 #[derive(Clone, Debug)]
 pub struct Slot {
     key: Key,
-    terms: Arc<Terms>,
-    ids: HoldIds,
+    terms: Arc<SlotConfig>,
+    ids: HoldIdGenerator,
     jitter: Jitter,
     queue: Queue,
     leases: Leases,
@@ -120,10 +123,10 @@ pub struct Slot {
     /// [`NewWaiter::may_retain`] of the last caller.
     may_retain: bool,
     draining: Option<LossReason>,
-    last_busy: Option<Busy>,
+    last_busy: Option<BusyInfo>,
     last_error: Option<Arc<BackendError>>,
     /// Whether a retry cannot help until the configuration or the server changes.
-    is_hopeless: bool,
+    is_permanent_error: bool,
     /// The last backend session that ended.
     lost_session: Option<u64>,
     /// Failed acquires in a row.
@@ -149,7 +152,7 @@ pub struct SlotView {
 
 impl Slot {
     /// Creates a slot without a hold. `ids` makes the ids of its attempts.
-    pub fn new(key: Key, terms: Arc<Terms>, mut ids: HoldIds) -> Self {
+    pub fn new(key: Key, terms: Arc<SlotConfig>, mut ids: HoldIdGenerator) -> Self {
         let jitter = Jitter::seeded_by(ids.next_id());
         Self {
             key,
@@ -174,7 +177,7 @@ impl Slot {
             draining: None,
             last_busy: None,
             last_error: None,
-            is_hopeless: false,
+            is_permanent_error: false,
             lost_session: None,
             failures: 0,
             calls_made: 0,
@@ -184,71 +187,76 @@ impl Slot {
     }
 
     /// Processes an event, and appends the resulting actions to `actions`.
-    pub fn on(&mut self, now: Instant, event: Event, actions: &mut Vec<Action>) {
+    pub fn handle(&mut self, now: Instant, event: SlotEvent, actions: &mut Vec<SlotAction>) {
         let now = self.latest.max(now);
         self.latest = now;
         self.expire(now, actions);
         match event {
-            Event::Acquire(acquire) => {
+            SlotEvent::Acquire(acquire) => {
                 self.may_retain = acquire.may_retain;
                 self.arrive(now, Waiter::new(now, acquire), actions);
             }
-            Event::Cancel(waiter) => {
+            SlotEvent::Cancel(waiter) => {
                 self.queue.remove(waiter);
             }
-            Event::Renew { lease, id, ttl } => self.renew_lease(now, lease, id, ttl, actions),
-            Event::Touch(lease) => {
+            SlotEvent::Renew { lease, id, ttl } => self.renew_lease(now, lease, id, ttl, actions),
+            SlotEvent::Touch(lease) => {
                 if let Some(lease) = self.leases.get_mut(lease) {
                     lease.sign_of_life(now);
                 }
             }
-            Event::Attach { lease, is_attached } => {
+            SlotEvent::Attach { lease, is_attached } => {
                 self.attach(now, lease, is_attached);
             }
-            Event::Orphaned { lease, since } => {
+            SlotEvent::Orphaned { lease, since } => {
                 if let Some(lease) = self.leases.get_mut(lease) {
                     lease.orphaned(now, since);
                 }
             }
-            Event::Release { lease, confirm } => self.release_lease(now, lease, confirm, actions),
-            Event::Revoke { lease, reason } => self.revoke(now, lease, reason, actions),
-            Event::CallAnswer { call, answer } => {
+            SlotEvent::Release { lease, confirm } => {
+                self.release_lease(now, lease, confirm, actions)
+            }
+            SlotEvent::Revoke { lease, reason } => self.revoke(now, lease, reason, actions),
+            SlotEvent::CallFinished {
+                call,
+                response: answer,
+            } => {
                 if let Some(called) = self.answered(now, call, answer, actions) {
                     self.refuse_answered(now, called, actions);
                 }
             }
-            Event::Wanted(wanted) => {
+            SlotEvent::Wanted(wanted) => {
                 self.report_kept(false, actions);
                 self.want(now, Remote::new(now, wanted.mode, wanted.age));
             }
-            Event::Turn => self.turn = true,
-            Event::Granted {
+            SlotEvent::MayBeFree => self.turn = true,
+            SlotEvent::Granted {
                 hold,
-                request,
+                sequence: request,
                 granted,
             } => self.granted(now, hold, request, granted),
-            Event::SessionLost { session } => self.session_lost(now, session, actions),
-            Event::Reconnected => {
+            SlotEvent::SessionLost { session } => self.session_lost(now, session, actions),
+            SlotEvent::Reconnected => {
                 self.turn = true;
                 if let Phase::Holding(hold) = &mut self.phase {
                     hold.doubt(now);
                 }
             }
-            Event::Tick => {}
-            Event::Terms(terms) => self.terms = terms,
-            Event::Drain(reason) => self.drain(now, reason, actions),
-            Event::Shutdown(farewell) => self.shut_down(now, farewell, actions),
+            SlotEvent::Tick => {}
+            SlotEvent::Reconfigure(terms) => self.terms = terms,
+            SlotEvent::Drain(reason) => self.drain(now, reason, actions),
+            SlotEvent::Shutdown(farewell) => self.shut_down(now, farewell, actions),
         }
         self.settle(now, actions);
         self.answer_confirms(self.draining.unwrap_or(LossReason::Expired), actions);
     }
 
     /// Serves a new waiter at once if possible, and queues it otherwise.
-    fn arrive(&mut self, now: Instant, waiter: Waiter, actions: &mut Vec<Action>) {
+    fn arrive(&mut self, now: Instant, waiter: Waiter, actions: &mut Vec<SlotAction>) {
         if let Some(reason) = self.draining {
-            actions.push(Action::Refuse {
+            actions.push(SlotAction::Refuse {
                 waiter: waiter.id,
-                refusal: Refusal::Draining(reason),
+                refusal: AcquireRefusal::Draining(reason),
             });
             return;
         }
@@ -273,7 +281,7 @@ impl Slot {
     }
 
     /// Takes steps until the state allows no more.
-    fn settle(&mut self, now: Instant, actions: &mut Vec<Action>) {
+    fn settle(&mut self, now: Instant, actions: &mut Vec<SlotAction>) {
         while self.step(now, actions) {}
         if !self.is_answer_due() && self.refuse_timed_out(now, actions) {
             while self.step(now, actions) {}
@@ -281,7 +289,7 @@ impl Slot {
     }
 
     /// Takes one step. Returns whether another may follow.
-    fn step(&mut self, now: Instant, actions: &mut Vec<Action>) -> bool {
+    fn step(&mut self, now: Instant, actions: &mut Vec<SlotAction>) -> bool {
         if let Phase::Waiting { ask_at, .. } = &self.phase
             && self.call.is_none()
             && !self.turn
@@ -309,7 +317,7 @@ impl Slot {
             } => {
                 // A place in the queue counts from the arrival of its waiter, so another first waiter needs its own.
                 let is_other = self.placed_waiter(now).is_none_or(|first| {
-                    let is_dated = attempt.is_placed && self.terms.order == Order::Fifo;
+                    let is_dated = attempt.is_placed && self.terms.order == QueueOrder::Fifo;
                     first.mode != attempt.mode || is_dated && first.arrived != attempt.arrived
                 });
                 if is_leaving || is_other {
@@ -369,14 +377,14 @@ impl Slot {
                 is_called
                     && front.is_some_and(|front| {
                         let admission = self.admit(self.latest, hold, front);
-                        matches!(admission, Admission::Renewed | Admission::Elsewhere)
+                        matches!(admission, Admission::NeedsRenewal | Admission::Elsewhere)
                     })
             }
             Phase::Waiting { .. } => false,
         }
     }
 
-    /// When the next [`Event::Tick`] is due at the latest; `None` if no timer runs.
+    /// When the next [`SlotEvent::Tick`] is due at the latest; `None` if no timer runs.
     pub fn next_wake(&self) -> Option<Instant> {
         let waiters = self
             .queue

@@ -177,12 +177,12 @@ impl Deadline {
     }
 
     /// Whether the deadline has passed. At the very instant of the deadline it has.
-    pub fn is_over(self, now: Instant) -> bool {
+    pub fn has_passed(self, now: Instant) -> bool {
         now >= self.0
     }
 
     /// The time left at `now`; zero after the deadline.
-    pub fn left(self, now: Instant) -> Duration {
+    pub fn remaining(self, now: Instant) -> Duration {
         self.0.saturating_since(now)
     }
 }
@@ -197,13 +197,13 @@ mod tests {
         let start = Instant::from_nanos(5_000_000_000);
         let deadline = Deadline::after(start, ttl);
         assert_eq!(
-            deadline.left(start),
+            deadline.remaining(start),
             Duration::from_millis(10_000 - 100 - 2)
         );
         let last = deadline.instant().saturating_sub(Duration::from_nanos(1));
-        assert!(!deadline.is_over(last));
+        assert!(!deadline.has_passed(last));
         assert!(
-            deadline.is_over(deadline.instant()),
+            deadline.has_passed(deadline.instant()),
             "it has passed at its own instant"
         );
     }

@@ -18,7 +18,7 @@ use std::{collections::BTreeMap, hash::Hash};
 use ours::{Ours, acquire, at};
 use pawl_lock::{
     HoldId, LeaseRef, LeaseState,
-    slot::{self, CallId, Event, Farewell},
+    slot::{self, CallId, ShutdownMode, SlotEvent},
 };
 use server::{Reply, Sent, Server, Verb, Who};
 use stateright::{Checker as _, HasDiscoveries, Model, Property};
@@ -119,13 +119,13 @@ enum Action {
 
 impl State {
     /// Sends an event to the slot, and puts its calls in flight.
-    fn send(&mut self, event: Event) {
+    fn send(&mut self, event: SlotEvent) {
         let mut actions = Vec::new();
-        self.slot.slot.on(at(self.now), event, &mut actions);
+        self.slot.slot.handle(at(self.now), event, &mut actions);
         self.slot.text = format!("{:?}", self.slot.slot);
         for action in actions {
             match action {
-                slot::Action::Call { id, call, .. } => {
+                slot::SlotAction::Call { id, call, .. } => {
                     let sent = Sent::new(id, self.now, &call);
                     if let Some(hold) = sent.asks_for() {
                         self.asked.insert(hold, self.now);
@@ -134,7 +134,7 @@ impl State {
                     self.waits_for = Some(sent);
                     self.requests.push(sent);
                 }
-                slot::Action::Grant { grant, .. } => self.lease = Some(grant.lease.0),
+                slot::SlotAction::Grant { grant, .. } => self.lease = Some(grant.lease.0),
                 _ => {}
             }
         }
@@ -174,12 +174,12 @@ impl State {
             let was_done = self.answer.take().is_some();
             self.seen.lost_release |= was_done && matches!(call.verb, Verb::Release(_));
             let answer = call.timeout_answer(flaw);
-            self.send(Event::CallAnswer {
+            self.send(SlotEvent::CallFinished {
                 call: CallId(call.call),
-                answer,
+                response: answer,
             });
         }
-        self.send(Event::Tick);
+        self.send(SlotEvent::Tick);
         let is_late = |sent: &&Sent| self.waits_for != Some(**sent);
         if self.requests.iter().filter(is_late).count() > late {
             // The oldest one is lost.
@@ -263,20 +263,23 @@ impl Model for Drain {
             }
             Action::Release => {
                 let lease = LeaseRef(state.lease.take()?);
-                state.send(Event::Release {
+                state.send(SlotEvent::Release {
                     lease,
                     confirm: true,
                 });
             }
             Action::Drain => {
                 state.drained = Some(state.now);
-                state.send(Event::Shutdown(Farewell::Release));
+                state.send(SlotEvent::Shutdown(ShutdownMode::Release));
             }
             Action::Arrive(index) => state.arrive(self.flaw, index),
             Action::CallAnswer => {
                 let call = CallId(state.waits_for.take()?.call);
                 let answer = state.answer.take()?.answer();
-                state.send(Event::CallAnswer { call, answer });
+                state.send(SlotEvent::CallFinished {
+                    call,
+                    response: answer,
+                });
             }
             Action::Take => {
                 state.has_taken = true;

@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use pawl_lock::{
     BackendToken, Deadline, Instant, Ttl,
-    quorum::{Ballot, Quorum, Verdict, Vote, assign, counts, is_worth, raise},
+    quorum::{Ballot, Quorum, Vote, VoteResult, assign, is_eligible, is_still_valid, raise},
 };
 use stateright::{Checker as _, HasDiscoveries, Model, Property};
 
@@ -118,7 +118,7 @@ fn quorum() -> Quorum {
     Quorum::try_new(NODES).expect("three nodes decide")
 }
 
-fn verdict(votes: &[Option<Reply>; NODES]) -> Verdict {
+fn verdict(votes: &[Option<Reply>; NODES]) -> VoteResult {
     let mut ballot = Ballot::new(quorum());
     for reply in votes.iter().flatten() {
         ballot.count(match reply {
@@ -127,14 +127,14 @@ fn verdict(votes: &[Option<Reply>; NODES]) -> Verdict {
             Reply::Silent => Vote::Silent,
         });
     }
-    ballot.verdict()
+    ballot.result()
 }
 
 impl State {
     fn believes(&self, client: usize) -> bool {
         match self.clients[client] {
             Client::Granted { since, .. } => {
-                !Deadline::after(at(since), ttl()).is_over(at(self.now))
+                !Deadline::after(at(since), ttl()).has_passed(at(self.now))
             }
             _ => false,
         }
@@ -170,12 +170,12 @@ impl State {
             return;
         };
         let token = match verdict(&votes) {
-            Verdict::Granted(token) => Some(token),
-            Verdict::Raise(largest) => self.agree(client, largest.get()),
+            VoteResult::Granted(token) => Some(token),
+            VoteResult::Raise(largest) => self.agree(client, largest.get()),
             _ => None,
         };
         match token {
-            Some(token) if is_worth(at(start), at(self.now), ttl()) => {
+            Some(token) if is_still_valid(at(start), at(self.now), ttl()) => {
                 self.has_fallen |= self.restarts == 0 && token.get() <= self.token;
                 self.token = self.token.max(token.get());
                 self.clients[client] = Client::Granted {
@@ -211,7 +211,7 @@ impl Redlock {
         let node = &mut state.nodes[index];
         // A node may report an uptime that is almost a second too long.
         let uptime = Duration::from_secs(u64::from(now - node.up_since) + 1);
-        let is_counted = !self.waits_after_restart || counts(uptime, ttl());
+        let is_counted = !self.waits_after_restart || is_eligible(uptime, ttl());
         let Client::Asking {
             votes, proposed, ..
         } = &mut state.clients[client]
@@ -267,7 +267,7 @@ impl Model for Redlock {
                     });
                 }
                 Client::Asking { votes, .. } => {
-                    if verdict(votes) == Verdict::Open {
+                    if verdict(votes) == VoteResult::Undecided {
                         let open = (0..NODES).filter(|node| votes[*node].is_none());
                         actions.extend(open.map(|node| Action::Ask { client, node }));
                     } else {

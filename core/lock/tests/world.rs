@@ -22,7 +22,7 @@ mod server;
 
 use std::time::Duration;
 
-use pawl_lock::{backend::Category, lease::Order};
+use pawl_lock::{backend::ErrorCategory, lease::QueueOrder};
 use plan::{Do, Fate, terms};
 use proptest::{
     prelude::*,
@@ -81,8 +81,8 @@ fn fault() -> impl Strategy<Value = Do> {
         Just(Fate::AnswerLost),
         (100_u64..3_000).prop_map(Fate::RequestLate),
         (100_u64..3_000).prop_map(Fate::AnswerLate),
-        Just(Fate::Refused(Category::Unavailable)),
-        Just(Fate::Refused(Category::Config)),
+        Just(Fate::Refused(ErrorCategory::Unavailable)),
+        Just(Fate::Refused(ErrorCategory::Config)),
     ];
     let notices = prop_oneof![
         Just(Notices::Prompt),
@@ -105,8 +105,8 @@ fn plan(what: impl Strategy<Value = Do>) -> impl Strategy<Value = Vec<(u64, Do)>
     prop::collection::vec((pace, what), 1..60)
 }
 
-fn order() -> impl Strategy<Value = Order> {
-    prop_oneof![Just(Order::Fifo), Just(Order::Any)]
+fn order() -> impl Strategy<Value = QueueOrder> {
+    prop_oneof![Just(QueueOrder::Fifo), Just(QueueOrder::Any)]
 }
 
 fn delays() -> impl Strategy<Value = (u64, u64)> {

@@ -4,20 +4,24 @@
 use std::path::Path;
 
 use pawl_crds::{LockPolicy, parse, validate};
-use pawl_lock::profile::Profile;
+use pawl_lock::profile::BackendProfile;
 
 /// The kinds of servers: the name of the example, the set-up if the profile has several, and the profile.
-const SERVERS: [(&str, &str, Profile); 10] = [
-    ("postgres", "", Profile::POSTGRES),
-    ("etcd", "", Profile::ETCD),
-    ("zookeeper", "", Profile::ZOOKEEPER),
-    ("kubernetes", "", Profile::KUBERNETES),
-    ("bucket", "", Profile::BUCKET),
-    ("redis", "", Profile::REDIS),
-    ("redis-sentinel", ", Sentinel", Profile::REDIS_SENTINEL),
-    ("redis-cluster", ", Cluster", Profile::REDIS_CLUSTER),
-    ("redlock", "", Profile::REDLOCK),
-    ("memory", "", Profile::MEMORY),
+const SERVERS: [(&str, &str, BackendProfile); 10] = [
+    ("postgres", "", BackendProfile::POSTGRES),
+    ("etcd", "", BackendProfile::ETCD),
+    ("zookeeper", "", BackendProfile::ZOOKEEPER),
+    ("kubernetes", "", BackendProfile::KUBERNETES),
+    ("bucket", "", BackendProfile::BUCKET),
+    ("redis", "", BackendProfile::REDIS),
+    (
+        "redis-sentinel",
+        ", Sentinel",
+        BackendProfile::REDIS_SENTINEL,
+    ),
+    ("redis-cluster", ", Cluster", BackendProfile::REDIS_CLUSTER),
+    ("redlock", "", BackendProfile::REDLOCK),
+    ("memory", "", BackendProfile::MEMORY),
 ];
 const START: &str = "<!-- Generated from the profiles of the backends by the test `definition`; `make bless` regenerates it. -->\n\n";
 const END: &str = "\n<!-- The end of what is made. -->\n";
@@ -43,7 +47,7 @@ pub(crate) fn properties() -> Vec<String> {
         "|---|---|---|---|---|".to_owned(),
     ];
     for (example, setup, profile) in SERVERS {
-        let Profile {
+        let BackendProfile {
             name,
             class,
             expiry,
@@ -53,8 +57,8 @@ pub(crate) fn properties() -> Vec<String> {
         let chosen = policy.spec.backend.chosen().unwrap();
         assert_eq!(chosen.kind().as_str(), name, "{example}");
         let orders = orders(&policy);
-        assert_eq!(orders.contains("Fifo"), profile.is_queued, "{example}");
-        if setup.is_empty() && profile != Profile::MEMORY {
+        assert_eq!(orders.contains("Fifo"), profile.has_queue, "{example}");
+        if setup.is_empty() && profile != BackendProfile::MEMORY {
             let ttl = pawl_crds::ApiDuration::from_millis(profile.min_ttl.as_millis().into());
             table.push(format!(
                 "| [`{name}`](backends/{name}.md) | {class} | {orders} | {ttl} | {expiry} |"
@@ -91,7 +95,7 @@ fn the_policies_on_the_pages_are_valid() {
     const HEAD: &str = "apiVersion: pawl.dev/v1alpha1\nkind: LockPolicy\n";
     let pages = SERVERS
         .into_iter()
-        .filter(|(_, setup, profile)| setup.is_empty() && *profile != Profile::MEMORY)
+        .filter(|(_, setup, profile)| setup.is_empty() && *profile != BackendProfile::MEMORY)
         .map(|(.., profile)| format!("docs/backends/{}.md", profile.name));
     for path in pages.chain(["README.md".to_owned()]) {
         let page = read(&path);

@@ -16,8 +16,11 @@ use pawl_backends::{
 use pawl_e2e::server::postgres::{boot_clock, config};
 use pawl_lock::{
     Backend, Deadline, HoldId, Key, Owner, Ttl,
-    backend::{Acquired, Attempt, BackendEvent, Events, Granted, RenewRequest, Renewed},
-    lease::{Mode, Order},
+    backend::{
+        AcquireRequest, AcquireResponse, BackendEvent, EventHandler, HoldGrant, RenewRequest,
+        RenewResponse,
+    },
+    lease::{LockMode, QueueOrder},
 };
 use tokio::{
     sync::Notify,
@@ -31,7 +34,7 @@ const PAUSE: Duration = Duration::from_millis(50);
 #[derive(Default)]
 struct Ended(Notify);
 
-impl Events for Ended {
+impl EventHandler for Ended {
     fn notify(&self, event: BackendEvent) {
         if let BackendEvent::SessionLost { .. } = event {
             self.0.notify_one();
@@ -62,13 +65,13 @@ async fn main() {
     let ended = Arc::new(Ended::default());
     let mut run = JoinSet::new();
     run.spawn(backend.clone().run(ended.clone()));
-    let request = Attempt {
+    let request = AcquireRequest {
         key: Key::try_new(key).expect("a valid key"),
         hold: HoldId::from_bits(rand::random()),
-        mode: Mode::Exclusive,
+        mode: LockMode::Exclusive,
         ttl,
-        order: Order::Fifo,
-        place: None,
+        order: QueueOrder::Fifo,
+        queue_entry: None,
         lock_delay: Duration::ZERO,
         may_idle: false,
         owner: Owner::try_new("holder").expect("a valid owner"),
@@ -78,10 +81,10 @@ async fn main() {
     say(&format!("lost {reason} {}", boot_clock().as_nanos()));
 }
 
-async fn take(backend: &dyn Backend, request: &Attempt) -> (Granted, Deadline) {
+async fn take(backend: &dyn Backend, request: &AcquireRequest) -> (HoldGrant, Deadline) {
     loop {
         let start = boot_clock();
-        if let Ok(Acquired::Granted(granted)) = backend.acquire(request).await {
+        if let Ok(AcquireResponse::Granted(granted)) = backend.acquire(request).await {
             let deadline = Deadline::after(start, request.ttl);
             say(&format!(
                 "granted {} {}",
@@ -97,13 +100,13 @@ async fn take(backend: &dyn Backend, request: &Attempt) -> (Granted, Deadline) {
 /// Renews until the hold is lost, and returns the reason.
 async fn hold(
     backend: &dyn Backend,
-    request: &Attempt,
-    granted: Granted,
+    request: &AcquireRequest,
+    granted: HoldGrant,
     mut deadline: Deadline,
     ended: &Ended,
 ) -> &'static str {
     let renew = RenewRequest {
-        is_token_wanted: false,
+        needs_new_token: false,
         is_confirming: false,
         key: request.key.clone(),
         hold: request.hold,
@@ -115,19 +118,25 @@ async fn hold(
     let third = request.ttl.as_duration() / 3;
     let mut pause = third;
     loop {
-        drop(timeout(pause.min(deadline.left(boot_clock())), ended.0.notified()).await);
+        drop(
+            timeout(
+                pause.min(deadline.remaining(boot_clock())),
+                ended.0.notified(),
+            )
+            .await,
+        );
         // Checked first, as in a slot: after the deadline the hold is lost, whatever else has happened.
         let start = boot_clock();
-        if deadline.is_over(start) {
+        if deadline.has_passed(start) {
             return "expired";
         }
-        match timeout(third.min(deadline.left(start)), backend.renew(&renew)).await {
-            Ok(Ok(Renewed::Extended { .. })) if !deadline.is_over(boot_clock()) => {
+        match timeout(third.min(deadline.remaining(start)), backend.renew(&renew)).await {
+            Ok(Ok(RenewResponse::Extended { .. })) if !deadline.has_passed(boot_clock()) => {
                 pause = third;
                 deadline = Deadline::after(start, request.ttl);
                 say(&format!("renewed {}", deadline.instant().as_nanos()));
             }
-            Ok(Ok(Renewed::NotOwner)) => return "not_owner",
+            Ok(Ok(RenewResponse::NotOwner)) => return "not_owner",
             _ => pause = PAUSE,
         }
     }

@@ -13,12 +13,12 @@ use pawl_backends::Scope;
 use pawl_lock::{
     Backend, BackendToken, HoldId, Key, Namespace, Owner, PolicyName, Ttl,
     backend::{
-        AbandonRequest, Abandoned, Acquired, Attempt, BackendEvent, Busy, Category, Events,
-        Finding, Granted, Inspection, Place, Profile, ReleaseRequest, Released, RenewRequest,
-        Renewed,
+        AbandonRequest, AbandonResponse, AcquireRequest, AcquireResponse, BackendEvent,
+        BackendProfile, BusyInfo, ErrorCategory, EventHandler, Finding, HoldGrant, KeyInspection,
+        QueueEntry, ReleaseRequest, ReleaseResponse, RenewRequest, RenewResponse,
     },
-    lease::{Mode, Order},
-    name::HoldIds,
+    lease::{LockMode, QueueOrder},
+    name::HoldIdGenerator,
 };
 use tokio::{sync::Notify, task::JoinSet};
 
@@ -37,7 +37,7 @@ const KEEP: Duration = Duration::from_mins(1);
 pub struct Bed {
     server: Arc<dyn Server>,
     scope: Scope,
-    ids: Mutex<HoldIds>,
+    ids: Mutex<HoldIdGenerator>,
     keys: AtomicU32,
 }
 
@@ -64,7 +64,7 @@ impl Bed {
         Self {
             server,
             scope: Scope::of(&namespace, &policy),
-            ids: Mutex::new(HoldIds::new(unique, 0)),
+            ids: Mutex::new(HoldIdGenerator::new(unique, 0)),
             keys: AtomicU32::new(0),
         }
     }
@@ -89,7 +89,7 @@ impl Bed {
         let backend = self.server.connect(scope).await;
         let events = Arc::new(Recorder::default());
         let mut run = JoinSet::new();
-        run.spawn(Arc::clone(&backend).run(Arc::clone(&events) as Arc<dyn Events>));
+        run.spawn(Arc::clone(&backend).run(Arc::clone(&events) as Arc<dyn EventHandler>));
         Sidecar {
             backend,
             events,
@@ -128,8 +128,8 @@ impl Bed {
             let key = self.key();
             let held = self.attempt(&key, &other.profile());
             let token = other.take(&held).await.token;
-            let waiting = Attempt {
-                place: waits(Duration::ZERO),
+            let waiting = AcquireRequest {
+                queue_entry: waits(Duration::ZERO),
                 ..self.attempt(&key, &sidecar.profile())
             };
             sidecar.refused(&waiting).await;
@@ -162,26 +162,26 @@ impl Bed {
     }
 
     /// An attempt that has been waiting for `age`.
-    pub fn waiter(&self, key: &Key, profile: &Profile, age: Duration) -> Attempt {
-        Attempt {
-            place: waits(age),
+    pub fn waiter(&self, key: &Key, profile: &BackendProfile, age: Duration) -> AcquireRequest {
+        AcquireRequest {
+            queue_entry: waits(age),
             ..self.attempt(key, profile)
         }
     }
 
     /// An exclusive attempt that does not wait, with a long ttl and the strictest order that the backend supports.
-    pub fn attempt(&self, key: &Key, profile: &Profile) -> Attempt {
-        Attempt {
+    pub fn attempt(&self, key: &Key, profile: &BackendProfile) -> AcquireRequest {
+        AcquireRequest {
             key: key.clone(),
             hold: self.id(),
-            mode: Mode::Exclusive,
+            mode: LockMode::Exclusive,
             ttl: ttl(LONG),
-            order: if profile.is_queued {
-                Order::Fifo
+            order: if profile.has_queue {
+                QueueOrder::Fifo
             } else {
-                Order::Any
+                QueueOrder::Any
             },
-            place: None,
+            queue_entry: None,
             lock_delay: Duration::ZERO,
             may_idle: false,
             owner: owner("somebody"),
@@ -189,7 +189,7 @@ impl Bed {
     }
 
     /// A new key, held by `sidecar`: the key, the attempt and the hold's token.
-    pub async fn held_by(&self, sidecar: &Sidecar) -> (Key, Attempt, BackendToken) {
+    pub async fn held_by(&self, sidecar: &Sidecar) -> (Key, AcquireRequest, BackendToken) {
         let key = self.key();
         let hold = self.attempt(&key, &sidecar.profile());
         let token = sidecar.take(&hold).await.token;
@@ -217,38 +217,38 @@ impl Sidecar {
     }
 
     /// The profile of the backend.
-    pub fn profile(&self) -> Profile {
+    pub fn profile(&self) -> BackendProfile {
         self.backend.profile()
     }
 
     /// Sends an acquire and expects an answer.
-    pub async fn acquire(&self, request: &Attempt) -> Acquired {
+    pub async fn acquire(&self, request: &AcquireRequest) -> AcquireResponse {
         answer("acquire", self.backend.acquire(request)).await
     }
 
     /// Sends an acquire and expects a grant.
-    pub async fn take(&self, request: &Attempt) -> Granted {
+    pub async fn take(&self, request: &AcquireRequest) -> HoldGrant {
         match self.acquire(request).await {
-            Acquired::Granted(granted) => granted,
-            Acquired::Busy(busy) => panic!("{} is not granted: {busy:?}", request.key),
+            AcquireResponse::Granted(granted) => granted,
+            AcquireResponse::Busy(busy) => panic!("{} is not granted: {busy:?}", request.key),
         }
     }
 
     /// Sends an acquire and expects that the key is busy.
-    pub async fn refused(&self, request: &Attempt) -> Busy {
+    pub async fn refused(&self, request: &AcquireRequest) -> BusyInfo {
         match self.acquire(request).await {
-            Acquired::Busy(busy) => busy,
-            Acquired::Granted(granted) => panic!("{} is granted: {granted:?}", request.key),
+            AcquireResponse::Busy(busy) => busy,
+            AcquireResponse::Granted(granted) => panic!("{} is granted: {granted:?}", request.key),
         }
     }
 
     /// Repeats the acquire until it is granted.
-    pub async fn take_in_the_end(&self, request: &Attempt, within: Duration) -> Granted {
+    pub async fn take_in_the_end(&self, request: &AcquireRequest, within: Duration) -> HoldGrant {
         let start = tokio::time::Instant::now();
         loop {
             match self.acquire(request).await {
-                Acquired::Granted(granted) => return granted,
-                Acquired::Busy(busy) => {
+                AcquireResponse::Granted(granted) => return granted,
+                AcquireResponse::Busy(busy) => {
                     assert!(start.elapsed() < within, "still busy: {busy:?}");
                 }
             }
@@ -257,12 +257,12 @@ impl Sidecar {
     }
 
     /// Renews the hold of `request`.
-    pub async fn renew(&self, request: &Attempt, token: BackendToken) -> Renewed {
+    pub async fn renew(&self, request: &AcquireRequest, token: BackendToken) -> RenewResponse {
         answer("renew", self.backend.renew(&renewal(request, token))).await
     }
 
     /// Releases the hold of `request`, and expects that it was still held.
-    pub async fn release(&self, request: &Attempt, token: BackendToken) {
+    pub async fn release(&self, request: &AcquireRequest, token: BackendToken) {
         let released = self.let_go(request, token, None).await;
         assert!(
             released.was_owner,
@@ -274,12 +274,12 @@ impl Sidecar {
     /// Releases the hold, with a next attempt.
     pub async fn let_go(
         &self,
-        request: &Attempt,
+        request: &AcquireRequest,
         token: BackendToken,
-        next: Option<Attempt>,
-    ) -> Released {
+        next: Option<AcquireRequest>,
+    ) -> ReleaseResponse {
         let release = ReleaseRequest {
-            rest: Duration::ZERO,
+            remaining_min_hold: Duration::ZERO,
             key: request.key.clone(),
             hold: request.hold,
             mode: request.mode,
@@ -292,7 +292,7 @@ impl Sidecar {
     }
 
     /// Repeats the abandonment until it is settled, for at most the attempt's ttl and some tolerance.
-    pub async fn abandon(&self, request: &Attempt) {
+    pub async fn abandon(&self, request: &AcquireRequest) {
         let abandon = AbandonRequest {
             key: request.key.clone(),
             hold: request.hold,
@@ -304,10 +304,10 @@ impl Sidecar {
         loop {
             let answer = tokio::time::timeout(PATIENCE, self.backend.abandon(&abandon)).await;
             match answer.expect("abandon is answered") {
-                Ok(Abandoned::Settled) => return,
-                Ok(Abandoned::Unsettled) => {}
+                Ok(AbandonResponse::Settled) => return,
+                Ok(AbandonResponse::Unsettled) => {}
                 // A slot asks again too, for example during an election.
-                Err(error) => assert_eq!(error.category(), Category::Unavailable, "{error}"),
+                Err(error) => assert_eq!(error.category(), ErrorCategory::Unavailable, "{error}"),
             }
             assert!(start.elapsed() < most, "an abandonment is never settled");
             tokio::time::sleep(Duration::from_millis(20)).await;
@@ -315,7 +315,7 @@ impl Sidecar {
     }
 
     /// The holders of the key.
-    pub async fn inspect(&self, key: &Key) -> Inspection {
+    pub async fn inspect(&self, key: &Key) -> KeyInspection {
         answer("inspect", self.backend.inspect(key)).await
     }
 
@@ -334,7 +334,7 @@ impl Sidecar {
     }
 
     /// The attempt and the grant, if the backend granted the key to a place of this sidecar.
-    pub fn granted(&self, key: &Key) -> Option<(HoldId, Granted)> {
+    pub fn granted(&self, key: &Key) -> Option<(HoldId, HoldGrant)> {
         self.events.lock().iter().find_map(|event| match event {
             BackendEvent::Granted {
                 key: of,
@@ -358,7 +358,7 @@ impl Recorder {
     }
 }
 
-impl Events for Recorder {
+impl EventHandler for Recorder {
     fn notify(&self, event: BackendEvent) {
         self.lock().push(event);
         self.came.notify_waiters();
@@ -377,9 +377,9 @@ pub(crate) async fn answer<T>(
 }
 
 /// The renewal of the hold of `request`.
-pub(crate) fn renewal(request: &Attempt, token: BackendToken) -> RenewRequest {
+pub(crate) fn renewal(request: &AcquireRequest, token: BackendToken) -> RenewRequest {
     RenewRequest {
-        is_token_wanted: false,
+        needs_new_token: false,
         is_confirming: false,
         key: request.key.clone(),
         hold: request.hold,
@@ -405,18 +405,20 @@ pub(crate) fn owner(name: &str) -> Owner {
     clippy::unnecessary_wraps,
     reason = "it is written where an optional place stands"
 )]
-pub(crate) fn waits(age: Duration) -> Option<Place> {
-    Some(Place {
+pub(crate) fn waits(age: Duration) -> Option<QueueEntry> {
+    Some(QueueEntry {
         age,
-        keep: KEEP,
-        request: 0,
+        ttl: KEEP,
+        sequence: 0,
     })
 }
 
 /// Whether the event announces the turn of a waiter for `key`, or grants it the key. The next request succeeds in both cases.
 pub(crate) fn is_turn(event: &BackendEvent, key: &Key) -> bool {
     match event {
-        BackendEvent::Turn { key: turn } | BackendEvent::Granted { key: turn, .. } => turn == key,
+        BackendEvent::MayBeFree { key: turn } | BackendEvent::Granted { key: turn, .. } => {
+            turn == key
+        }
         _ => false,
     }
 }
@@ -428,8 +430,8 @@ pub(crate) fn does_not_apply(why: &'static str) -> ! {
 }
 
 /// Ends a case that needs a queue, if the backend has none.
-pub(super) fn needs_queue(profile: &Profile) {
-    if !profile.is_queued {
+pub(super) fn needs_queue(profile: &BackendProfile) {
+    if !profile.has_queue {
         does_not_apply("it has no queue");
     }
 }

@@ -1,6 +1,6 @@
 //! Checks when sidecars believed that they held a key.
 
-use pawl_lock::{BackendToken, lease::Mode};
+use pawl_lock::{BackendToken, lease::LockMode};
 use tokio::time::Instant;
 
 /// The interval in which a sidecar believed in its hold.
@@ -9,7 +9,7 @@ pub struct Belief {
     /// The index of the key.
     pub key: usize,
     /// The mode.
-    pub mode: Mode,
+    pub mode: LockMode,
     /// Its token.
     pub token: BackendToken,
     /// When the request was sent.
@@ -67,7 +67,7 @@ mod tests {
 
     use super::*;
 
-    fn beliefs(rows: &[(Mode, u64, [u64; 3])]) -> Vec<Belief> {
+    fn beliefs(rows: &[(LockMode, u64, [u64; 3])]) -> Vec<Belief> {
         let zero = Instant::now();
         let at = |millis| zero + Duration::from_millis(millis);
         rows.iter()
@@ -88,7 +88,7 @@ mod tests {
 
     #[test]
     fn valid_histories_pass() {
-        let (x, s) = (Mode::Exclusive, Mode::Shared);
+        let (x, s) = (LockMode::Exclusive, LockMode::Shared);
         let one_after_another = beliefs(&[(x, 1, [0, 1, 5]), (x, 2, [2, 5, 9]), (x, 7, [9, 9, 9])]);
         assert_eq!(check(&one_after_another), Ok(()));
         let shared = beliefs(&[(s, 1, [0, 1, 9]), (s, 2, [2, 3, 9]), (x, 3, [4, 9, 10])]);
@@ -100,7 +100,7 @@ mod tests {
 
     #[test]
     fn invalid_histories_fail() {
-        let (x, s) = (Mode::Exclusive, Mode::Shared);
+        let (x, s) = (LockMode::Exclusive, LockMode::Shared);
         let (one, two) = (token_of(1), token_of(2));
         for (history, fault) in [
             (

@@ -6,8 +6,8 @@ use pawl_backends::{
 };
 use pawl_lock::{
     BackendToken, FencingToken,
-    backend::{Acquired, Category, FenceVerdict, Outcome, Renewed},
-    quorum::{Quorum, Verdict},
+    backend::{AcquireResponse, CallOutcome, ErrorCategory, FenceResult, RenewResponse},
+    quorum::{Quorum, VoteResult},
 };
 use redis::Value;
 
@@ -28,7 +28,7 @@ pub fn reply(input: &[u8]) {
         };
         alone(&value);
         let answer = reply::read(&value, reply::acquired);
-        grants += usize::from(matches!(answer, Ok(Acquired::Granted(_))));
+        grants += usize::from(matches!(answer, Ok(AcquireResponse::Granted(_))));
         tally.note(node, answer);
         let inspected = reply::read(&value, reply::inspected);
         shown.extend(inspected.into_iter().flat_map(|seen| seen.holders));
@@ -40,13 +40,13 @@ pub fn reply(input: &[u8]) {
     assert_eq!(tally.close(), open);
     assert_eq!(tally.errors.len() + tally.answered(), NODES);
     match tally.verdict() {
-        Verdict::Open => panic!("every node has answered or is silent"),
-        Verdict::Granted(token) | Verdict::Raise(token) => {
+        VoteResult::Undecided => panic!("every node has answered or is silent"),
+        VoteResult::Granted(token) | VoteResult::Raise(token) => {
             assert!(quorum.is_majority(grants));
             assert!(tally.granted.iter().any(|(_, given)| *given == token));
         }
-        Verdict::Busy => assert!(quorum.is_majority(tally.answered())),
-        Verdict::Unreachable => assert!(!quorum.is_majority(tally.answered())),
+        VoteResult::Busy => assert!(quorum.is_majority(tally.answered())),
+        VoteResult::Unreachable => assert!(!quorum.is_majority(tally.answered())),
     }
     assert_eq!(tally.busy().ahead, None);
 }
@@ -68,23 +68,23 @@ fn alone(value: &Value) {
     let says =
         |word: &str| matches!(value, Value::BulkString(text) if text.starts_with(word.as_bytes()));
     match reply::read(value, reply::acquired) {
-        Ok(Acquired::Granted(granted)) => {
+        Ok(AcquireResponse::Granted(granted)) => {
             assert!(says("granted "));
             assert!((1..=BackendToken::MAX.get()).contains(&granted.token.get()));
         }
-        Ok(Acquired::Busy(busy)) => {
+        Ok(AcquireResponse::Busy(busy)) => {
             assert!(says("busy"));
             assert_ne!(busy.retry_in, Some(std::time::Duration::ZERO));
         }
         Err(error) => {
-            assert_eq!(error.category(), Category::Protocol);
-            assert_eq!(error.outcome(), Outcome::Unknown);
+            assert_eq!(error.category(), ErrorCategory::Protocol);
+            assert_eq!(error.outcome(), CallOutcome::Unknown);
         }
     }
     for requests in [1, 3] {
         if let Ok(renewed) = reply::read(value, |text| reply::renewed(text, requests)) {
             assert_eq!(renewed.len(), requests);
-            let is_extended = matches!(renewed[0], Some(Renewed::Extended { .. }));
+            let is_extended = matches!(renewed[0], Some(RenewResponse::Extended { .. }));
             assert_eq!(is_extended, says("extended"));
         }
     }
@@ -99,7 +99,7 @@ fn alone(value: &Value) {
     if let Ok(Some(raised)) = reply::read(value, reply::raised) {
         assert!(raised.get() > 0);
     }
-    if let Ok(FenceVerdict::Stale { highest }) = reply::read(value, reply::fenced) {
+    if let Ok(FenceResult::Stale { highest }) = reply::read(value, reply::fenced) {
         assert!(FencingToken::try_new(highest.get()).is_ok());
     }
     let _ = reply::read(value, reply::probed);

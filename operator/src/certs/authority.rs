@@ -2,7 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use pawl_kit::{clock::Wall, tls};
+use pawl_kit::{clock::WallTime, tls};
 use rcgen::{
     BasicConstraints, CertificateParams, CertifiedIssuer, DnType, ExtendedKeyUsagePurpose, IsCa,
     KeyPair, KeyUsagePurpose,
@@ -39,7 +39,7 @@ pub(super) struct Authority {
 
 impl Authority {
     /// Creates both, valid for the lifetime in `config.timing` from now on.
-    pub(super) fn make(config: &SelfSignedConfig, now: Wall) -> Result<Self, MakeError> {
+    pub(super) fn make(config: &SelfSignedConfig, now: WallTime) -> Result<Self, MakeError> {
         let mut params = CertificateParams::new(Vec::new())?;
         params
             .distinguished_name
@@ -86,7 +86,7 @@ fn names(config: &SelfSignedConfig) -> Vec<String> {
 }
 
 /// Sets the validity; returns the expiry in seconds since 1970.
-fn between(params: &mut CertificateParams, config: &SelfSignedConfig, now: Wall) -> i64 {
+fn between(params: &mut CertificateParams, config: &SelfSignedConfig, now: WallTime) -> i64 {
     let since = now.minus(SKEW).unix_seconds();
     let until = now.plus(config.timing.lifetime).unix_seconds();
     // rcgen takes dates of the `time` crate, which is not a dependency here; adding to 1970-01-01 avoids naming the

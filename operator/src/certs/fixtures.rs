@@ -5,7 +5,7 @@ use std::{rc::Rc, sync::Arc, time::Duration};
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use kube::Client;
 use pawl_kit::{
-    clock::{Clock, ClockHand, Wall},
+    clock::{Clock, ManualClockHandle, WallTime},
     tls,
 };
 use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, KeyPair};
@@ -27,7 +27,7 @@ pub(super) const STEP: Duration = Duration::from_millis(100);
 /// A manual clock, an API server in memory, and the settings of one replica.
 pub(super) struct Scene {
     pub(super) clock: Clock,
-    pub(super) hand: ClockHand,
+    pub(super) hand: ManualClockHandle,
     pub(super) api: FakeApi,
     pub(super) config: SelfSignedConfig,
 }
@@ -140,7 +140,11 @@ fn add_pod(api: &FakeApi, name: &str) {
 }
 
 /// Whether an API server that trusts `trusted` accepts the certificate `shown`.
-pub(super) fn accepts(trusted: &[CertificateDer<'static>], shown: &CertifiedKey, at: Wall) -> bool {
+pub(super) fn accepts(
+    trusted: &[CertificateDer<'static>],
+    shown: &CertifiedKey,
+    at: WallTime,
+) -> bool {
     let mut roots = RootCertStore::empty();
     roots.add_parsable_certificates(trusted.iter().cloned());
     let verifier = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), tls::provider());

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use pawl_kit::{
     admin::{Concern, Latch},
-    clock::{Clock, Wall},
+    clock::{Clock, WallTime},
 };
 
 use super::{
@@ -100,7 +100,7 @@ async fn wait_until_due(clock: &Clock, timing: &Timing, not_after: i64) {
 }
 
 /// Whether two thirds of the lifetime have passed.
-fn is_due(now: Wall, timing: &Timing, not_after: i64) -> bool {
+fn is_due(now: WallTime, timing: &Timing, not_after: i64) -> bool {
     now.plus(timing.lifetime / 3).unix_seconds() >= not_after
 }
 

@@ -6,7 +6,7 @@ use std::{
 };
 
 use http::Method;
-use pawl_kit::{clock::ClockHand, drain::Drain};
+use pawl_kit::{clock::ManualClockHandle, drain::Drain};
 use serde_json::{Value, json};
 
 use super::*;
@@ -22,7 +22,7 @@ const STEP: Duration = Duration::from_millis(10);
 struct Scene {
     api: FakeApi,
     clock: Clock,
-    hand: ClockHand,
+    hand: ManualClockHandle,
     drain: Drain,
     identity: String,
     gauge: IntGauge,

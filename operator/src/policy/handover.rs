@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use pawl_crds::{ApiDuration, Place, Purpose};
+use pawl_crds::{ApiDuration, Purpose, StorageLocation};
 
 use super::record::Record;
 
@@ -57,7 +57,12 @@ impl Holders {
 
 /// Decides for the policy with this `uid`, which keeps its keys at `place`. `earlier` is the last policy of the same
 /// name that sidecars were given.
-pub fn decide(uid: &str, place: &Place, earlier: Option<&Record>, holders: &Holders) -> Handover {
+pub fn decide(
+    uid: &str,
+    place: &StorageLocation,
+    earlier: Option<&Record>,
+    holders: &Holders,
+) -> Handover {
     let Some(earlier) = earlier else {
         // There are no records of policies for `Efficiency`, but their sidecars still report them.
         return if place.purpose == Purpose::Correctness && !holders.using.is_empty() {

@@ -7,7 +7,7 @@
 //! same, but then a namespace could not be deleted while the operator is gone.
 
 use k8s_openapi::api::core::v1::ConfigMap;
-use pawl_crds::{ApiDuration, LockPolicy, Place, Purpose, names::labels};
+use pawl_crds::{ApiDuration, LockPolicy, Purpose, StorageLocation, names::labels};
 
 use super::{ObservedPolicy, render};
 
@@ -20,7 +20,7 @@ pub struct Record {
     /// The policy's uid, which differs when a policy is recreated with the same name.
     pub uid: String,
     /// Where the policy keeps its keys; none if a newer operator wrote a format that this one cannot read.
-    pub place: Option<Place>,
+    pub place: Option<StorageLocation>,
     /// The longest ttl that a lease of the policy can have.
     pub max_ttl: ApiDuration,
 }

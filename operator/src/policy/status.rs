@@ -10,7 +10,7 @@ use pawl_crds::{
     BackendKind, LockPolicyStatus, PodCounts,
     conditions::{ACCEPTED, BACKEND_READY, PROPAGATED, READY, reasons},
 };
-use pawl_kit::clock::Wall;
+use pawl_kit::clock::WallTime;
 
 use super::{
     ObservedPolicy,
@@ -45,7 +45,7 @@ pub fn build(
     kind: Option<BackendKind>,
     delivery: &Delivery,
     pods: &[BoundPod],
-    now: Wall,
+    now: WallTime,
 ) -> LockPolicyStatus {
     let generation = policy.generation();
     let before = policy.status();
@@ -308,7 +308,7 @@ fn condition(
     verdict: Verdict,
     before: &LockPolicyStatus,
     generation: i64,
-    now: Wall,
+    now: WallTime,
 ) -> Condition {
     let status = match verdict.is_true {
         Some(true) => "True",

@@ -5,19 +5,19 @@ use std::{fmt, time::Duration};
 use pawl_crds::ApiDuration;
 use pawl_lock::{
     FencingToken, Key, Owner,
-    lease::{Mode, Renew},
+    lease::{LockMode, RenewMode},
 };
 use serde::de::{Deserializer, MapAccess, Visitor};
 use serde_json::Value;
 
 use super::route::Verb;
-use crate::engine::Options;
+use crate::engine::AcquireOptions;
 
 /// The fields of all verbs. A body has only those of its own verb.
 #[derive(PartialEq, Eq, Debug, Default)]
 pub struct Body {
     /// `ttl`, `wait`, `owner`, `mode`, `renew`, `maxHold`, `minHold` and `keep`.
-    pub options: Options,
+    pub options: AcquireOptions,
     /// `bind`: whether the lease ends with the caller's process.
     pub is_bound: bool,
     /// `notice` and `events`.
@@ -124,13 +124,16 @@ impl Body {
             "mode" => {
                 options.mode = word(
                     value,
-                    &[("exclusive", Mode::Exclusive), ("shared", Mode::Shared)],
+                    &[
+                        ("exclusive", LockMode::Exclusive),
+                        ("shared", LockMode::Shared),
+                    ],
                 )?;
             }
             "renew" => {
                 options.renew = Some(word(
                     value,
-                    &[("auto", Renew::Auto), ("manual", Renew::Manual)],
+                    &[("auto", RenewMode::Auto), ("manual", RenewMode::Manual)],
                 )?);
             }
             "bind" => self.is_bound = word(value, &[("process", true)])?,

@@ -2,7 +2,7 @@
 
 use std::rc::Rc;
 
-use pawl_lock::{Key, backend::FenceVerdict};
+use pawl_lock::{Key, backend::FenceResult};
 
 use super::{
     Api,
@@ -37,10 +37,8 @@ pub(super) fn fence(api: &Api, policy: Rc<Policy>, key: Key, body: Body) -> Resu
     let engine = api.engine.clone();
     Ok(Step::Run(Box::pin(async move {
         match engine.fence(&policy, &key, presented).await? {
-            FenceVerdict::Newest => {
-                Ok(Response::json(view::fenced(policy.name(), &key, presented)))
-            }
-            FenceVerdict::Stale { highest } => Err(ApiError::Stale {
+            FenceResult::Newest => Ok(Response::json(view::fenced(policy.name(), &key, presented))),
+            FenceResult::Stale { highest } => Err(ApiError::Stale {
                 presented: presented.get(),
                 highest: highest.get(),
             }),

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use pawl_kit::clock::Wall;
-use pawl_lock::{FencingToken, Instant, Key, LossReason, PolicyName, lease::Renew};
+use pawl_kit::clock::WallTime;
+use pawl_lock::{FencingToken, Instant, Key, LossReason, PolicyName, lease::RenewMode};
 use serde::Serialize;
 
 use super::error::loss_detail;
@@ -19,7 +19,7 @@ pub(super) fn grant(lease: &LeaseInfo, is_several: bool, asked: Instant, now: In
         }
         json.put("mode", lease.mode.as_str());
         json.put("ttlMs", lease.ttl.as_millis());
-        put_expiry(json, lease.deadline.left(now), lease.valid_until);
+        put_expiry(json, lease.deadline.remaining(now), lease.valid_until);
         json.put("waitedMs", millis(now.saturating_since(asked)));
         if is_several {
             json.put_list("grants", &lease.grants, put_key);
@@ -30,8 +30,8 @@ pub(super) fn grant(lease: &LeaseInfo, is_several: bool, asked: Instant, now: In
 /// The state of a lease at `now`.
 pub(super) fn lease(lease: &LeaseInfo, now: Instant) -> Vec<u8> {
     let renew = match lease.renew {
-        Renew::Auto => "auto",
-        Renew::Manual => "manual",
+        RenewMode::Auto => "auto",
+        RenewMode::Manual => "manual",
     };
     object(|json| {
         json.put("policy", lease.policy.as_str());
@@ -43,7 +43,7 @@ pub(super) fn lease(lease: &LeaseInfo, now: Instant) -> Vec<u8> {
         json.put("mode", lease.mode.as_str());
         json.put("renew", renew);
         json.put("ttlMs", lease.ttl.as_millis());
-        put_expiry(json, lease.deadline.left(now), lease.valid_until);
+        put_expiry(json, lease.deadline.remaining(now), lease.valid_until);
         json.put("grantedAt", lease.granted_at);
         json.put("heldForMs", millis(lease.held_for));
         if lease.grants.len() > 1 {
@@ -53,7 +53,7 @@ pub(super) fn lease(lease: &LeaseInfo, now: Instant) -> Vec<u8> {
 }
 
 /// The state of a key. The first holder's fields stand at the top, too.
-pub(super) fn key(policy: &PolicyName, key: &Key, info: &KeyInfo, now: Wall) -> Vec<u8> {
+pub(super) fn key(policy: &PolicyName, key: &Key, info: &KeyInfo, now: WallTime) -> Vec<u8> {
     let put_holder = |json: &mut Object, holder: &HolderInfo| {
         json.put("owner", holder.owner.as_str());
         json.put("mode", holder.mode.as_str());
@@ -118,7 +118,7 @@ pub(super) fn queued(ahead: u32) -> Vec<u8> {
 }
 
 /// The data of the events `renewed` and `uncertain`.
-pub(super) fn expiry(left: Duration, valid_until: Wall) -> Vec<u8> {
+pub(super) fn expiry(left: Duration, valid_until: WallTime) -> Vec<u8> {
     object(|json| put_expiry(json, left, valid_until))
 }
 
@@ -144,7 +144,7 @@ fn put_key(json: &mut Object, grant: &KeyGrant) {
     json.put("fencingToken", grant.token.get());
 }
 
-fn put_expiry(json: &mut Object, left: Duration, valid_until: Wall) {
+fn put_expiry(json: &mut Object, left: Duration, valid_until: WallTime) {
     json.put("expiresInMs", millis(left));
     json.put("validUntil", valid_until);
 }

@@ -9,17 +9,17 @@ use std::{
 
 use futures::future::{FutureExt, LocalBoxFuture};
 use pawl_crds::Purpose;
-use pawl_kit::drain::Signal;
+use pawl_kit::drain::DrainSignal;
 use pawl_lock::{
     Instant, LossReason,
     backend::BackendEvent,
-    slot::{Event, Farewell},
+    slot::{ShutdownMode, SlotEvent},
 };
 use tokio::task::JoinSet;
 
 use super::{
-    Ending, Engine, EngineError, OnTerm,
-    state::{EngineState, Stage, service::Service, timers::Due},
+    Engine, EngineError, OnTerm, ShutdownOptions,
+    state::{EngineState, Stage, policy_backend::PolicyBackend, timers::Due},
 };
 
 mod executor;
@@ -47,7 +47,11 @@ impl Engine {
     ///
     /// # Errors
     /// [`EngineFailure`], a bug: the process must end.
-    pub async fn run(&self, drain: Signal, ending: Ending) -> Result<(), EngineFailure> {
+    pub async fn run(
+        &self,
+        drain: DrainSignal,
+        ending: ShutdownOptions,
+    ) -> Result<(), EngineFailure> {
         let mut keepers = JoinSet::new();
         let mut sleep = pending().boxed_local();
         let result = {
@@ -66,7 +70,7 @@ impl Engine {
     }
 
     /// Begins the drain.
-    fn drain(&self, Ending { grace, on_term }: Ending) {
+    fn drain(&self, ShutdownOptions { grace, on_term }: ShutdownOptions) {
         let now = self.clock().now();
         let mut state = self.state();
         tracing::info!(
@@ -170,28 +174,28 @@ impl EngineState {
         }
     }
 
-    fn pass_on(&mut self, service: &Service, event: BackendEvent) {
+    fn pass_on(&mut self, service: &PolicyBackend, event: BackendEvent) {
         let (key, event) = match event {
-            BackendEvent::Wanted { key, wanted } => (key, Event::Wanted(wanted)),
-            BackendEvent::Turn { key } => (key, Event::Turn),
+            BackendEvent::Wanted { key, wanted } => (key, SlotEvent::Wanted(wanted)),
+            BackendEvent::MayBeFree { key } => (key, SlotEvent::MayBeFree),
             BackendEvent::Granted {
                 key,
                 hold,
-                request,
+                sequence: request,
                 granted,
             } => (
                 key,
-                Event::Granted {
+                SlotEvent::Granted {
                     hold,
-                    request,
+                    sequence: request,
                     granted,
                 },
             ),
-            BackendEvent::Resync => return self.slots.push_all(service, || Event::Reconnected),
+            BackendEvent::Resync => return self.slots.push_all(service, || SlotEvent::Reconnected),
             BackendEvent::SessionLost { session } => {
                 return self
                     .slots
-                    .push_all(service, || Event::SessionLost { session });
+                    .push_all(service, || SlotEvent::SessionLost { session });
             }
         };
         if let Some(slot) = service.slots.borrow().get(&key) {
@@ -208,11 +212,11 @@ impl EngineState {
                 entry.service.settings.borrow().purpose == Purpose::Efficiency
             });
             let farewell = if is_releasing && is_efficiency && !alive.contains(&id) {
-                Farewell::Release
+                ShutdownMode::Release
             } else {
-                Farewell::Lapse
+                ShutdownMode::Expire
             };
-            self.slots.push(id, Event::Shutdown(farewell));
+            self.slots.push(id, SlotEvent::Shutdown(farewell));
         }
     }
 }

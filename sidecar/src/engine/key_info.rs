@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use pawl_lock::{FencingToken, Key, Owner, PolicyName, backend::Holder, lease::Mode};
+use pawl_lock::{FencingToken, Key, Owner, PolicyName, backend::Holder, lease::LockMode};
 
 /// The holders and waiters of a key.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -23,7 +23,7 @@ pub struct HolderInfo {
     /// Its display name.
     pub owner: Owner,
     /// Its mode.
-    pub mode: Mode,
+    pub mode: LockMode,
     /// Its fencing token. For a hold of another sidecar this is the token of the hold's first lease; later leases have
     /// larger ones.
     pub token: Option<FencingToken>,
@@ -72,7 +72,7 @@ pub struct LeaseRow {
     /// The lease's owner.
     pub owner: Owner,
     /// Its mode.
-    pub mode: Mode,
+    pub mode: LockMode,
     /// Its fencing token.
     pub token: FencingToken,
     /// Whether the backend is silent or failing.

@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use pawl_kit::clock::Wall;
+use pawl_kit::clock::WallTime;
 use pawl_lock::{
     Deadline, FencingToken, Key, LossReason, Owner, PolicyName, Ttl,
-    lease::{Mode, Renew},
+    lease::{LockMode, RenewMode},
 };
 use tokio::sync::watch;
 
@@ -32,9 +32,9 @@ pub struct LeaseInfo {
     /// Its owner.
     pub owner: Owner,
     /// Its mode.
-    pub mode: Mode,
+    pub mode: LockMode,
     /// The side that renews it.
-    pub renew: Renew,
+    pub renew: RenewMode,
     /// Its time to live.
     pub ttl: Ttl,
     /// Whether the backend is silent or failing for any of its keys.
@@ -42,9 +42,9 @@ pub struct LeaseInfo {
     /// When it ends if nothing renews it: the earliest deadline of its keys.
     pub deadline: Deadline,
     /// The deadline as a time of day.
-    pub valid_until: Wall,
+    pub valid_until: WallTime,
     /// The time of day of the grant.
-    pub granted_at: Wall,
+    pub granted_at: WallTime,
     /// The time since the grant.
     pub held_for: Duration,
 }

@@ -4,17 +4,17 @@ use std::time::Duration;
 
 use pawl_lock::{
     Key, Owner, Ttl,
-    lease::{Mode, Renew},
+    lease::{LockMode, RenewMode},
 };
 
-use super::{EngineError, FieldProblem, state::service::Service};
+use super::{EngineError, FieldProblem, state::policy_backend::PolicyBackend};
 
 /// The most keys that one acquire may name.
 pub const MAX_KEYS: usize = 64;
 
 /// The options of an acquire. The policy decides about those that are not set.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct Options {
+pub struct AcquireOptions {
     /// Time to live; default `lease.ttl`, at least the backend's shortest, at most `lease.maxTtl`.
     pub ttl: Option<Duration>,
     /// How long it may queue; default `acquire.wait`, at most `acquire.maxWait` unless it is `attached`. Zero is a try.
@@ -23,9 +23,9 @@ pub struct Options {
     /// The owner's display name; default the sidecar's identity.
     pub owner: Option<Owner>,
     /// Exclusive or shared.
-    pub mode: Mode,
+    pub mode: LockMode,
     /// The side that renews the lease; default `lease.renew`.
-    pub renew: Option<Renew>,
+    pub renew: Option<RenewMode>,
     /// The hard cap on the lease's life; default and most `lease.maxHold`, if the policy has one.
     pub max_hold: Option<Duration>,
     /// How long after the grant the key stays closed, also after a release; default `lease.minHold`, at most `lease.maxTtl`. It
@@ -47,9 +47,9 @@ pub(crate) struct Times {
     pub(super) min_hold: Duration,
 }
 
-impl Options {
+impl AcquireOptions {
     /// Checks the options against the policy, and fills in its defaults.
-    pub(super) fn times(&self, service: &Service) -> Result<Times, EngineError> {
+    pub(super) fn times(&self, service: &PolicyBackend) -> Result<Times, EngineError> {
         let settings = service.settings.borrow();
         let ttl = self
             .ttl
@@ -64,15 +64,15 @@ impl Options {
             None => settings.max_hold,
         };
         let min_hold = match (self.mode, self.min_hold) {
-            (Mode::Exclusive, None) => settings.min_hold,
-            (Mode::Exclusive, Some(time)) => within(
+            (LockMode::Exclusive, None) => settings.min_hold,
+            (LockMode::Exclusive, Some(time)) => within(
                 "minHold",
                 time,
                 Duration::ZERO,
                 settings.max_ttl.as_duration(),
             )?,
-            (Mode::Shared, None) if self.keep.is_none() => Duration::ZERO,
-            (Mode::Shared, _) => return Err(EngineError::NotExclusive),
+            (LockMode::Shared, None) if self.keep.is_none() => Duration::ZERO,
+            (LockMode::Shared, _) => return Err(EngineError::NotExclusive),
         };
         Ok(Times {
             ttl: ttl.max(Ttl::nearest(min_hold)),
@@ -106,7 +106,7 @@ impl From<Vec<Key>> for Keys {
 }
 
 /// Checks a ttl of a caller against the policy's bounds and the backend's shortest ttl.
-pub(super) fn check_ttl(ttl: Duration, service: &Service) -> Result<Ttl, EngineError> {
+pub(super) fn check_ttl(ttl: Duration, service: &PolicyBackend) -> Result<Ttl, EngineError> {
     let settings = service.settings.borrow();
     let floor = service.backend.profile.min_ttl.max(Ttl::MIN);
     let least = floor.min(settings.ttl).as_duration();

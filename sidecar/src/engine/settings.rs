@@ -4,19 +4,19 @@ use std::{fmt, sync::Arc, time::Duration};
 
 use pawl_backends::Scope;
 use pawl_crds::KeyPattern;
-use pawl_lock::{Backend, Key, Namespace, PolicyName, Ttl, lease::Renew, slot::Terms};
+use pawl_lock::{Backend, Key, Namespace, PolicyName, Ttl, lease::RenewMode, slot::SlotConfig};
 
 use super::EngineError;
 
 /// The settings of one policy.
 #[derive(Clone, PartialEq, Debug)]
-pub struct Settings {
+pub struct PolicySettings {
     /// Its name, unique in the sidecar.
     pub name: PolicyName,
     /// Its namespace.
     pub namespace: Namespace,
     /// The terms of its slots.
-    pub terms: Arc<Terms>,
+    pub terms: Arc<SlotConfig>,
     /// The policy's purpose. A sidecar that ends releases leases only if it is `Efficiency`.
     pub purpose: pawl_crds::Purpose,
     /// A lease's ttl when the caller sets none.
@@ -24,7 +24,7 @@ pub struct Settings {
     /// The longest ttl that a caller may name.
     pub max_ttl: Ttl,
     /// The side that renews a lease when the caller does not set it.
-    pub renew: Renew,
+    pub renew: RenewMode,
     /// The cap on a lease's whole life; [`Duration::MAX`] for none.
     pub max_hold: Duration,
     /// The `minHold` of an exclusive lease when the caller sets none.
@@ -68,7 +68,7 @@ pub struct BackendConfig {
 
 impl BackendConfig {
     /// Whether a backend that was opened with `self` can serve `other`. Times do not matter, because a backend takes
-    /// new ones while leases run ([`Backend::set_times`]).
+    /// new ones while leases run ([`Backend::set_ttls`]).
     pub(super) fn serves(&self, other: &Self) -> bool {
         let Self {
             policy,
@@ -98,7 +98,7 @@ pub struct Origin {
     pub hash: String,
 }
 
-impl Settings {
+impl PolicySettings {
     /// Checks that the policy allows a key.
     pub(super) fn admit(&self, key: &Key) -> Result<(), EngineError> {
         if self.allow.iter().any(|allow| allow.matches(key.as_str())) {

@@ -11,14 +11,14 @@ const RELEASE_AFTER: Duration = Duration::from_secs(3);
 
 /// How an engine ends. By default no lease lives on, and all lapse.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub struct Ending {
+pub struct ShutdownOptions {
     /// How long leases live on after the drain began.
     pub(super) grace: Duration,
     /// The fate of the leases that are left then.
     pub(super) on_term: OnTerm,
 }
 
-impl Ending {
+impl ShutdownOptions {
     /// An end with this grace, or with one of 3 s if that is longer and leases are to be released.
     pub fn new(grace: Duration, on_term: OnTerm) -> Self {
         let grace = match on_term {

@@ -7,14 +7,14 @@ use std::{collections::BTreeMap, rc::Rc, sync::Arc};
 
 use futures::{future::LocalBoxFuture, stream::FuturesUnordered};
 use pawl_kit::clock::Clock;
-use pawl_lock::{Owner, PolicyName, slot::Action};
+use pawl_lock::{Owner, PolicyName, slot::SlotAction};
 
 use super::{
     EngineError, LeaseId, Limits,
     shutdown::OnTerm,
     state::{
-        calls::Calls, lease_table::Leases, mailbox::Bell, policy::Policy, service::Service,
-        slots::Slots, timers::Timers, waiters::Waiters,
+        calls::Calls, lease_table::Leases, mailbox::Wakeups, policy::Policy,
+        policy_backend::PolicyBackend, slots::Slots, timers::Timers, waiters::Waiters,
     },
 };
 
@@ -24,7 +24,7 @@ pub(super) mod health;
 pub(super) mod lease_table;
 pub(super) mod mailbox;
 pub(super) mod policy;
-pub(super) mod service;
+pub(super) mod policy_backend;
 pub(super) mod slot_usage;
 pub(super) mod slots;
 pub(super) mod timers;
@@ -46,12 +46,12 @@ pub(crate) struct EngineState {
     /// For each lease that is bound to a process: the lease when the process exits, or `None` if the lease ends first.
     pub(crate) bound: FuturesUnordered<LocalBoxFuture<'static, Option<LeaseId>>>,
     /// Services whose keeper the engine's task has to start.
-    pub(crate) opened: Vec<Rc<Service>>,
+    pub(crate) opened: Vec<Rc<PolicyBackend>>,
     pub(crate) stage: Stage,
     /// A buffer for the answers of slots, kept so that an event costs no allocation.
-    pub(crate) actions: Vec<Action>,
+    pub(crate) actions: Vec<SlotAction>,
     /// Wakes the engine's task.
-    pub(crate) bell: Arc<Bell>,
+    pub(crate) bell: Arc<Wakeups>,
 }
 
 /// How far the engine is with its end.
@@ -65,7 +65,7 @@ pub(crate) enum Stage {
 }
 
 impl EngineState {
-    pub(crate) fn new(clock: Clock, identity: Owner, limits: Limits, bell: Arc<Bell>) -> Self {
+    pub(crate) fn new(clock: Clock, identity: Owner, limits: Limits, bell: Arc<Wakeups>) -> Self {
         Self {
             clock,
             identity,
@@ -89,7 +89,7 @@ impl EngineState {
     }
 
     /// The service that grants leases under a policy now.
-    pub(crate) fn serving(&self, policy: &Policy) -> Result<Rc<Service>, EngineError> {
+    pub(crate) fn serving(&self, policy: &Policy) -> Result<Rc<PolicyBackend>, EngineError> {
         if self.is_draining() {
             return Err(EngineError::Draining);
         }
@@ -97,7 +97,7 @@ impl EngineState {
     }
 
     /// The error for callers of a service that grants nothing new.
-    pub(crate) fn draining(&self, service: &Service) -> EngineError {
+    pub(crate) fn draining(&self, service: &PolicyBackend) -> EngineError {
         match self.policies.get(&service.settings.borrow().name) {
             Some(policy) if !self.is_draining() => policy.draining(),
             _ => EngineError::Draining,

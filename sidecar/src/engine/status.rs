@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, rc::Rc, sync::Arc};
 use arc_swap::ArcSwap;
 use pawl_crds::conditions::{ACCEPTED, BACKEND_READY, reasons};
 use pawl_kit::admin::{Concern, Readiness, StatusSource};
-use pawl_lock::{Owner, PolicyName, backend::Class};
+use pawl_lock::{Owner, PolicyName, backend::SafetyClass};
 use prometheus::IntGauge;
 use serde::Serialize;
 use serde_json::Value;
@@ -22,7 +22,7 @@ pub struct StatusBoard(Arc<ArcSwap<Report>>);
 /// A policy file that is refused.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
-pub struct FileFault {
+pub struct PolicyFileError {
     /// The file's name.
     pub file: String,
     /// The SHA-256 of its text; empty if it could not be read.
@@ -49,7 +49,7 @@ struct Report {
     version: &'static str,
     is_draining: bool,
     policies: Vec<Row>,
-    faults: Vec<FileFault>,
+    faults: Vec<PolicyFileError>,
 }
 
 #[derive(Debug, Serialize)]
@@ -114,7 +114,7 @@ pub(super) struct Reporter {
     board: StatusBoard,
     readiness: Readiness,
     concerns: BTreeMap<PolicyName, Concern>,
-    faults: Vec<FileFault>,
+    faults: Vec<PolicyFileError>,
     /// The reason why no policy can be read, and its concern.
     unreadable: (Option<String>, Concern),
 }
@@ -142,7 +142,7 @@ impl Reporter {
         self.board.clone()
     }
 
-    pub(super) fn set_faults(&mut self, faults: Vec<FileFault>) {
+    pub(super) fn set_faults(&mut self, faults: Vec<PolicyFileError>) {
         self.faults = faults;
     }
 
@@ -166,7 +166,7 @@ impl Reporter {
 
     /// The error of a policy that is not served because its file is refused, or because no file can be read.
     pub(super) fn refusal(&self, policy: &PolicyName) -> Option<EngineError> {
-        let is_meant = |fault: &&FileFault| fault.intended.as_ref() == Some(policy);
+        let is_meant = |fault: &&PolicyFileError| fault.intended.as_ref() == Some(policy);
         let (reason, message) = match self.faults.iter().find(is_meant) {
             Some(fault) => (fault.reason, format!("{}: {}", fault.file, fault.message)),
             None => (reasons::INVALID, self.unreadable.0.clone()?),
@@ -242,7 +242,7 @@ impl Reporter {
             resource_version: origin.resource_version.clone(),
             state: word(&state.phase),
             backend: policy.backend(),
-            class: policy.class().map(Class::as_str),
+            class: policy.class().map(SafetyClass::as_str),
             conditions: [
                 accepted(&state.phase, fault),
                 backend_ready(&state.phase, &health),
@@ -272,7 +272,7 @@ const fn word(phase: &Phase) -> &'static str {
     }
 }
 
-fn accepted(phase: &Phase, fault: Option<&FileFault>) -> Condition {
+fn accepted(phase: &Phase, fault: Option<&PolicyFileError>) -> Condition {
     let (status, reason, message) = match (phase, fault) {
         (Phase::Refused(OpenError { reason, message }), _) => ("False", *reason, message.clone()),
         (_, Some(fault)) => (

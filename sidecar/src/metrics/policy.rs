@@ -2,7 +2,7 @@
 
 use std::{cell::Cell, time::Duration};
 
-use pawl_lock::{LossReason, backend::Category};
+use pawl_lock::{LossReason, backend::ErrorCategory};
 
 use super::{Histogram, IntCounter, IntGauge, Metrics};
 
@@ -163,7 +163,7 @@ impl PolicyMetrics {
     }
 
     /// Counts a call to the backend.
-    pub fn called(&self, operation: Operation, took: Duration, error: Option<Category>) {
+    pub fn called(&self, operation: Operation, took: Duration, error: Option<ErrorCategory>) {
         self.request_seconds[operation as usize].observe(took.as_secs_f64());
         if let Some(category) = error
             && !self.is_closed.get()
@@ -223,7 +223,7 @@ impl PolicyMetrics {
             let _ = metrics
                 .request_seconds
                 .remove_label_values(&with(operation));
-            for category in Category::ALL {
+            for category in ErrorCategory::ALL {
                 let labels = [policy[0], policy[1], operation, category.as_str()];
                 let _ = metrics.errors.remove_label_values(&labels);
             }

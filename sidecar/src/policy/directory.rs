@@ -8,13 +8,13 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use pawl_crds::{MAX_DOCUMENT_BYTES, ParseError, Place, names::RESTARTED_FILE};
-use pawl_kit::clock::Wall;
+use pawl_crds::{MAX_DOCUMENT_BYTES, ParseError, StorageLocation, names::RESTARTED_FILE};
+use pawl_kit::clock::WallTime;
 use pawl_lock::PolicyName;
 use sha2::{Digest, Sha256};
 
 use super::settings::{Unusable, settings};
-use crate::engine::{Origin, Settings};
+use crate::engine::{Origin, PolicySettings};
 
 /// The most files that are read, which is far more than a pod has policies.
 const MAX_FILES: usize = 1000;
@@ -45,9 +45,9 @@ pub struct Refused {
 #[derive(Clone, Debug)]
 pub struct Loaded {
     /// The engine's settings.
-    pub settings: Settings,
+    pub settings: PolicySettings,
     /// The server and scope that have its keys.
-    pub place: Place,
+    pub place: StorageLocation,
 }
 
 /// The reason why a file is not a policy.
@@ -94,7 +94,7 @@ impl Directory {
     }
 
     /// Since when the oldest process of the application runs, if the file [`RESTARTED_FILE`] says so.
-    pub fn restarted(&self) -> Option<Wall> {
+    pub fn restarted(&self) -> Option<WallTime> {
         let bytes = bytes(&self.0.join(RESTARTED_FILE)).ok()?;
         std::str::from_utf8(&bytes).ok()?.trim().parse().ok()
     }

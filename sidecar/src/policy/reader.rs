@@ -5,7 +5,7 @@
 
 use std::{collections::BTreeMap, io, sync::Arc, thread, time::Duration};
 
-use pawl_kit::{clock::Wall, watch::Watch};
+use pawl_kit::{clock::WallTime, watch::Watch};
 use tokio::{
     runtime::Builder,
     sync::{Notify, mpsc},
@@ -24,7 +24,7 @@ pub(super) struct Reading {
     /// An error if the directory cannot be listed, or does not answer in time.
     pub(super) files: io::Result<BTreeMap<String, PolicyFile>>,
     /// See [`Directory::restarted`].
-    pub(super) restarted: Option<Wall>,
+    pub(super) restarted: Option<WallTime>,
     /// Whether it was made for [`Reader::ask`].
     pub(super) is_asked: bool,
 }

@@ -11,7 +11,7 @@ use super::{
     reader::Reader,
 };
 use crate::{
-    engine::{Applied, Engine, FileFault, Settings},
+    engine::{Applied, Engine, PolicyFileError, PolicySettings},
     metrics::Metrics,
 };
 use restarts::Restarts;
@@ -33,7 +33,7 @@ pub struct Reloader {
     served: Served,
     restarts: Restarts,
     /// The files at the last reading, so that each change is logged once.
-    faults: Vec<FileFault>,
+    faults: Vec<PolicyFileError>,
     was_listed: bool,
 }
 
@@ -43,7 +43,7 @@ struct CachedFile {
     hash: String,
     /// The last valid policy of this file.
     last_good: Option<Loaded>,
-    fault: Option<FileFault>,
+    fault: Option<PolicyFileError>,
 }
 
 impl Reloader {
@@ -156,7 +156,7 @@ impl Reloader {
                     fault: None,
                 },
                 Err(Refused { error, intended }) => CachedFile {
-                    fault: Some(FileFault {
+                    fault: Some(PolicyFileError {
                         file: name.clone(),
                         hash: hash.clone(),
                         generation: None,
@@ -177,7 +177,12 @@ impl Reloader {
     }
 
     /// The policies that are to be served. If several files have a policy of one name, the first file name counts.
-    fn choose(&self) -> (BTreeMap<PolicyName, Loaded>, BTreeMap<String, FileFault>) {
+    fn choose(
+        &self,
+    ) -> (
+        BTreeMap<PolicyName, Loaded>,
+        BTreeMap<String, PolicyFileError>,
+    ) {
         let mut chosen = BTreeMap::<PolicyName, Loaded>::new();
         let mut faults = BTreeMap::new();
         for (file, known) in &self.files {
@@ -201,7 +206,10 @@ impl Reloader {
     }
 
     /// The faults of policies that the engine did not accept.
-    fn applied_faults(&self, applied: BTreeMap<PolicyName, Applied>) -> Vec<(String, FileFault)> {
+    fn applied_faults(
+        &self,
+        applied: BTreeMap<PolicyName, Applied>,
+    ) -> Vec<(String, PolicyFileError)> {
         let fault = |(name, applied): (PolicyName, Applied)| {
             let (error, policy) = match applied {
                 Applied::Serving | Applied::Switching => return None,
@@ -220,7 +228,7 @@ impl Reloader {
                 .and_then(|good| good.settings.origin.generation);
             Some((
                 file.clone(),
-                FileFault {
+                PolicyFileError {
                     file: file.clone(),
                     hash: known.hash.clone(),
                     generation,
@@ -235,7 +243,7 @@ impl Reloader {
     }
 
     /// Reports the result: log and metric for each changed file, and all faults in `/status`.
-    fn report(&mut self, changed: &[String], faults: BTreeMap<String, FileFault>) {
+    fn report(&mut self, changed: &[String], faults: BTreeMap<String, PolicyFileError>) {
         for name in changed {
             self.metrics.reloaded(if faults.contains_key(name) {
                 "error"
@@ -252,7 +260,7 @@ impl Reloader {
                 tracing::info!(file = name, policy = %settings.name, generation, "policy loaded");
             }
         }
-        let faults: Vec<FileFault> = faults.into_values().collect();
+        let faults: Vec<PolicyFileError> = faults.into_values().collect();
         for fault in faults.iter().filter(|fault| !self.faults.contains(fault)) {
             let (file, reason, message) = (&fault.file, fault.reason, &fault.message);
             if let Some(policy) = &fault.policy {
@@ -271,8 +279,8 @@ impl Reloader {
     }
 }
 
-fn duplicate(settings: &Settings, first: &Settings) -> FileFault {
-    FileFault {
+fn duplicate(settings: &PolicySettings, first: &PolicySettings) -> PolicyFileError {
+    PolicyFileError {
         file: settings.origin.file.clone(),
         hash: settings.origin.hash.clone(),
         generation: settings.origin.generation,

@@ -6,12 +6,12 @@ use pawl_backends::Scope;
 use pawl_crds::{Auth, KeyPattern, LockPolicy, names::DEFAULT_NAMESPACE};
 use pawl_lock::{
     Namespace, PolicyName, Ttl,
-    lease::{Order, Renew},
-    profile::Profile,
-    slot::{Backoff, Terms},
+    lease::{QueueOrder, RenewMode},
+    profile::BackendProfile,
+    slot::{Backoff, SlotConfig},
 };
 
-use crate::engine::{BackendConfig, Origin, Settings};
+use crate::engine::{BackendConfig, Origin, PolicySettings};
 
 /// The bounds of the timeout of one backend call. A third of the ttl leaves time for two more tries of a renewal before
 /// the lease ends. Beyond two seconds an error serves a caller better than more waiting.
@@ -29,7 +29,7 @@ pub struct Unusable {
 ///
 /// # Errors
 /// [`Unusable`] for values that the schema should have refused.
-pub fn settings(policy: &LockPolicy, origin: Origin) -> Result<Settings, Unusable> {
+pub fn settings(policy: &LockPolicy, origin: Origin) -> Result<PolicySettings, Unusable> {
     let unusable = |field| {
         move |error: &dyn std::error::Error| Unusable {
             field,
@@ -63,14 +63,14 @@ pub fn settings(policy: &LockPolicy, origin: Origin) -> Result<Settings, Unusabl
     };
     let lease_ttl = ttl("spec.lease.ttl", lease.ttl)?;
     let max_ttl = ttl("spec.lease.maxTtl", lease.max_ttl)?;
-    Ok(Settings {
+    Ok(PolicySettings {
         terms: Arc::new(terms(lease, acquire, backend)),
         purpose: *purpose,
         ttl: lease_ttl,
         max_ttl,
         renew: match lease.renew {
-            pawl_crds::Renew::Auto => Renew::Auto,
-            pawl_crds::Renew::Manual => Renew::Manual,
+            pawl_crds::Renew::Auto => RenewMode::Auto,
+            pawl_crds::Renew::Manual => RenewMode::Manual,
         },
         max_hold: lease.max_hold.map_or(Duration::MAX, Into::into),
         min_hold: lease.min_hold.map_or(Duration::ZERO, Into::into),
@@ -99,12 +99,12 @@ fn terms(
     lease: &pawl_crds::Lease,
     acquire: &pawl_crds::Acquire,
     backend: &pawl_crds::Backend,
-) -> Terms {
+) -> SlotConfig {
     let (shortest, longest) = CALL_TIMEOUT;
-    Terms {
+    SlotConfig {
         order: match acquire.order {
-            pawl_crds::Order::Fifo => Order::Fifo,
-            pawl_crds::Order::Any => Order::Any,
+            pawl_crds::Order::Fifo => QueueOrder::Fifo,
+            pawl_crds::Order::Any => QueueOrder::Any,
         },
         lock_delay: lease.lock_delay.into(),
         retain: lease.retain.into(),
@@ -115,10 +115,10 @@ fn terms(
             factor: acquire.retry.factor,
             is_jittered: acquire.retry.jitter == pawl_crds::Jitter::Full,
         },
-        poll: backend
+        poll_interval: backend
             .chosen()
-            .map_or(Profile::MEMORY, |chosen| chosen.kind().profile())
-            .poll,
+            .map_or(BackendProfile::MEMORY, |chosen| chosen.kind().profile())
+            .poll_interval,
         call_timeout: (lease.ttl.as_std() / 3).clamp(shortest, longest),
     }
 }
@@ -127,7 +127,7 @@ fn terms(
 mod tests {
     use super::*;
 
-    fn parsed(spec: &str) -> Settings {
+    fn parsed(spec: &str) -> PolicySettings {
         let text = format!(
             "apiVersion: pawl.dev/v1alpha1\nkind: LockPolicy\nmetadata: {{name: p, namespace: team}}\nspec: {spec}"
         );
@@ -142,7 +142,7 @@ mod tests {
         assert_eq!(settings.max_hold, Duration::MAX);
         assert_eq!(settings.wait, Duration::ZERO);
         assert_eq!(settings.terms.retain, Duration::from_secs(1));
-        assert_eq!(settings.terms.order, Order::Fifo);
+        assert_eq!(settings.terms.order, QueueOrder::Fifo);
         assert_eq!(settings.terms.idle, None);
         assert_eq!(settings.terms.call_timeout, Duration::from_secs(2));
         assert_eq!(settings.backend.scope.as_str(), "team/p");
@@ -159,7 +159,7 @@ mod tests {
         let seconds = Duration::from_secs;
         assert_eq!(settings.ttl.as_millis(), 300);
         assert_eq!(settings.max_ttl.as_millis(), 2_000);
-        assert_eq!(settings.renew, Renew::Manual);
+        assert_eq!(settings.renew, RenewMode::Manual);
         assert_eq!(settings.max_hold, seconds(3));
         assert_eq!((settings.wait, settings.max_wait), (seconds(6), seconds(7)));
         assert_eq!(settings.allow[0].as_str(), "a/*");
@@ -168,8 +168,8 @@ mod tests {
         assert_eq!(settings.backend.scope.as_str(), "=shared");
         assert_eq!(
             *settings.terms,
-            Terms {
-                order: Order::Any,
+            SlotConfig {
+                order: QueueOrder::Any,
                 lock_delay: seconds(4),
                 retain: seconds(5),
                 idle: Some(seconds(1)),
@@ -179,7 +179,7 @@ mod tests {
                     factor: 3,
                     is_jittered: false,
                 },
-                poll: Profile::MEMORY.poll,
+                poll_interval: BackendProfile::MEMORY.poll_interval,
                 call_timeout: Duration::from_millis(100),
             }
         );

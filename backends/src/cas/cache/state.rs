@@ -2,18 +2,18 @@
 
 use pawl_lock::{
     BackendToken, HoldId, Instant, Key,
-    backend::{Attempt, BackendEvent, Granted},
-    record::{Claim, Draft, Version},
+    backend::{AcquireRequest, BackendEvent, HoldGrant},
+    record::{Claim, RecordUpdate, RecordVersion},
 };
 
-use super::{Cached, Lock, Moment, Name, OwnClaim, Role, Snapshot};
+use super::{Cached, Lock, Moment, OwnClaim, RecordName, Role, Snapshot};
 
 /// How many records are remembered that this process has no part in.
 const MAX_IDLE: usize = 2_000;
 
 impl Cached {
-    pub(super) fn version(&self, name: &Name) -> Option<Version> {
-        let Name::Lock(key) = name else {
+    pub(super) fn version(&self, name: &RecordName) -> Option<RecordVersion> {
+        let RecordName::Lock(key) = name else {
             return None;
         };
         let known = self.locks.get(key)?.latest.as_ref()?;
@@ -59,7 +59,7 @@ impl Cached {
         }
         let record = record.unwrap_or_default();
         let revision = record.revision;
-        let draft = Draft::new(record, moment.view(&lock.seen, heartbeats), 0);
+        let draft = RecordUpdate::new(record, moment.view(&lock.seen, heartbeats), 0);
         let mut events = Vec::new();
         let mut wanted = None;
         for own in &mut lock.own {
@@ -73,25 +73,25 @@ impl Cached {
                     if let (Some(claim), Some(token)) = (given, token) {
                         // From now on it is a hold, for which waiters and a loss are reported.
                         *sessions += 1;
-                        let granted = Granted {
+                        let granted = HoldGrant {
                             token,
                             previous: None,
                             session: *sessions,
-                            valid_for: Some(claim.lasts()),
+                            valid_for: Some(claim.lifetime()),
                             wanted: draft.wanted(claim.mode).map(|(_, wanted)| wanted),
                         };
                         events.push(BackendEvent::Granted {
                             key: key.clone(),
                             hold: own.id,
-                            request: request.place.map_or(0, |place| place.request),
+                            sequence: request.queue_entry.map_or(0, |place| place.sequence),
                             granted,
                         });
                         own.part = Role::Hold {
                             mode: claim.mode,
                             session: *sessions,
                         };
-                    } else if draft.is_turn(request) {
-                        events.push(BackendEvent::Turn { key: key.clone() });
+                    } else if draft.can_acquire(request) {
+                        events.push(BackendEvent::MayBeFree { key: key.clone() });
                     }
                 }
                 Role::Hold { session, .. } if claim.is_none() => {
@@ -141,9 +141,12 @@ impl Lock {
 }
 
 impl OwnClaim {
-    pub(super) fn place(request: &Attempt, revision: u64, now: Instant) -> Self {
+    pub(super) fn place(request: &AcquireRequest, revision: u64, now: Instant) -> Self {
         let ttl = request.ttl.as_duration();
-        let keep = request.place.map(|place| place.keep).unwrap_or_default();
+        let keep = request
+            .queue_entry
+            .map(|place| place.ttl)
+            .unwrap_or_default();
         Self {
             id: request.hold,
             part: Role::Place(Box::new(request.clone())),

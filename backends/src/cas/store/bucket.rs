@@ -12,15 +12,15 @@ use object_store::{Error, ObjectStoreExt as _, PutMode, UpdateVersion, path::Pat
 use pawl_kit::clock::Clock;
 use pawl_lock::{
     BackendError,
-    backend::{Finding, Profile},
-    record::Version,
+    backend::{BackendProfile, Finding},
+    record::RecordVersion,
 };
 use tokio::sync::OnceCell;
 
-use super::{Name, Page, Put, Store, Stored, Written};
+use super::{ConditionalWrite, RecordName, RecordPage, Store, StoredRecord, WriteResult};
 use crate::{
-    Login, Scope, Source,
-    cas::{Recorded, floor::KnownFloor, store::Watcher},
+    Login, Scope, ValueSource,
+    cas::{CasBackend, floor::KnownFloor, store::Watcher},
     connection::backoff::FilesVersion,
 };
 use client::Client;
@@ -44,9 +44,9 @@ pub struct BucketConfig {
     /// The region of an S3 bucket.
     pub region: Option<String>,
     /// The credentials; without any, the identity in the environment is used.
-    pub login: Source<Option<Login>>,
+    pub login: ValueSource<Option<Login>>,
     /// TLS to the server, read before new connections.
-    pub tls: Source<Arc<rustls::ClientConfig>>,
+    pub tls: ValueSource<Arc<rustls::ClientConfig>>,
     /// The version of the policy's secret files.
     pub files: FilesVersion,
     /// Separates the keys of this policy from those of others.
@@ -58,7 +58,7 @@ pub struct BucketConfig {
 }
 
 /// A backend on one bucket.
-pub type Bucket = Recorded<BucketStore>;
+pub type Bucket = CasBackend<BucketStore>;
 
 /// The records of one scope in a bucket.
 pub struct BucketStore {
@@ -89,20 +89,20 @@ impl Bucket {
 }
 
 impl BucketStore {
-    fn path(&self, name: &Name) -> Path {
+    fn path(&self, name: &RecordName) -> Path {
         self.folder
             .clone()
             .join(name.short(&self.client.config.scope))
     }
 
-    async fn get(&self, path: &Path) -> Result<Option<Stored>, BackendError> {
+    async fn get(&self, path: &Path) -> Result<Option<StoredRecord>, BackendError> {
         let found = self.client.objects()?.get(path).await;
         let Some(found) = self.unless_changed(found)? else {
             return Ok(None);
         };
         let version = version(found.meta.e_tag.clone(), found.meta.version.clone());
         let value = self.unless_changed(found.bytes().await)?;
-        Ok(value.map(|value| Stored::new(value.into(), version)))
+        Ok(value.map(|value| StoredRecord::new(value.into(), version)))
     }
 
     /// Writes an object if it has this version. Returns its new version.
@@ -110,8 +110,8 @@ impl BucketStore {
         &self,
         path: &Path,
         value: Vec<u8>,
-        known: Option<&Version>,
-    ) -> Result<Option<Version>, BackendError> {
+        known: Option<&RecordVersion>,
+    ) -> Result<Option<RecordVersion>, BackendError> {
         let mode = known
             .map(condition)
             .map_or(PutMode::Create, PutMode::Update);
@@ -126,7 +126,11 @@ impl BucketStore {
     }
 
     /// Deletes an object if it has this version. Answers whether it did.
-    async fn remove(&self, path: &Path, known: Option<&Version>) -> Result<bool, BackendError> {
+    async fn remove(
+        &self,
+        path: &Path,
+        known: Option<&RecordVersion>,
+    ) -> Result<bool, BackendError> {
         let objects = self.client.objects()?;
         let deleted = transport::DELETE_IF
             .scope(known.map(condition), objects.delete(path))
@@ -147,7 +151,7 @@ impl BucketStore {
 }
 
 impl Store for BucketStore {
-    const PROFILE: Profile = Profile::BUCKET;
+    const PROFILE: BackendProfile = BackendProfile::BUCKET;
     const READS_FIRST: bool = true;
     const MAX_CALLS: usize = 32;
 
@@ -155,7 +159,7 @@ impl Store for BucketStore {
         PACE
     }
 
-    fn removal(&self, name: &Name) -> String {
+    fn removal(&self, name: &RecordName) -> String {
         let ((scheme, bucket), path) = (self.client.bucket(), self.path(name));
         match scheme {
             "gs" => format!("gcloud storage rm gs://{bucket}/{path}"),
@@ -164,23 +168,23 @@ impl Store for BucketStore {
         }
     }
 
-    async fn read(&self, name: &Name) -> Result<Option<Stored>, BackendError> {
+    async fn read(&self, name: &RecordName) -> Result<Option<StoredRecord>, BackendError> {
         self.get(&self.path(name)).await
     }
 
-    async fn write(&self, put: Put<'_>) -> Result<Written, BackendError> {
+    async fn write(&self, put: ConditionalWrite<'_>) -> Result<WriteResult, BackendError> {
         self.must_be_safe().await?;
         let written = self
             .put(&self.path(put.name), put.value, put.version)
             .await?;
-        Ok(written.map_or(Written::Changed, Written::Done))
+        Ok(written.map_or(WriteResult::Changed, WriteResult::Done))
     }
 
     async fn floor(&self) -> Result<u64, BackendError> {
         self.floor.get(self).await
     }
 
-    fn wall(&self) -> i64 {
+    fn wall_clock_ms(&self) -> i64 {
         self.client.server_clock.unix_millis()
     }
 
@@ -190,8 +194,8 @@ impl Store for BucketStore {
         }
     }
 
-    async fn list(&self, from: Option<String>) -> Result<Page, BackendError> {
-        let mut page = Page::default();
+    async fn list(&self, from: Option<String>) -> Result<RecordPage, BackendError> {
+        let mut page = RecordPage::default();
         if !self.can_delete().await? {
             return Ok(page);
         }
@@ -209,8 +213,11 @@ impl Store for BucketStore {
         for path in &paths {
             page.records
                 .extend(self.get(path).await?.and_then(|stored| {
-                    let name =
-                        Name::of_short(&self.client.config.scope, path.filename()?, &stored.value)?;
+                    let name = RecordName::of_short(
+                        &self.client.config.scope,
+                        path.filename()?,
+                        &stored.value,
+                    )?;
                     Some((name, stored))
                 }));
         }
@@ -218,7 +225,11 @@ impl Store for BucketStore {
         Ok(page)
     }
 
-    async fn delete(&self, records: Vec<(Name, Version)>, floor: u64) -> Result<(), BackendError> {
+    async fn delete(
+        &self,
+        records: Vec<(RecordName, RecordVersion)>,
+        floor: u64,
+    ) -> Result<(), BackendError> {
         if self.floor.raise(self, floor).await? {
             for (name, version) in records {
                 self.remove(&self.path(&name), Some(&version)).await?;
@@ -240,8 +251,8 @@ impl Store for BucketStore {
     }
 }
 
-fn version(e_tag: Option<String>, generation: Option<String>) -> Version {
-    Version(
+fn version(e_tag: Option<String>, generation: Option<String>) -> RecordVersion {
+    RecordVersion(
         [e_tag, generation]
             .map(Option::unwrap_or_default)
             .join("\n")
@@ -249,7 +260,7 @@ fn version(e_tag: Option<String>, generation: Option<String>) -> Version {
     )
 }
 
-fn condition(version: &Version) -> UpdateVersion {
+fn condition(version: &RecordVersion) -> UpdateVersion {
     let mut parts = version.0.lines().map(str::to_owned);
     UpdateVersion {
         e_tag: parts.next(),

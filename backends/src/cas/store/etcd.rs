@@ -21,14 +21,14 @@ use std::{
 use parking_lot::Mutex;
 use pawl_lock::{
     BackendError, Ttl,
-    backend::{Category, Finding, Outcome, Profile},
-    record::Version,
+    backend::{BackendProfile, CallOutcome, ErrorCategory, Finding},
+    record::RecordVersion,
 };
 use tokio::time::timeout;
 
-use super::{Name, Page, Put, Store, Stored, Written};
+use super::{ConditionalWrite, RecordName, RecordPage, Store, StoredRecord, WriteResult};
 pub use crate::Login;
-use crate::cas::{Recorded, server_clock::ServerClock, store::Watcher, unreadable};
+use crate::cas::{CasBackend, server_clock::ServerClock, store::Watcher, unreadable};
 use base::Base;
 pub use config::EtcdConfig;
 use connection::{Cluster, Connections, Link};
@@ -65,7 +65,7 @@ const TXN: &str = "/etcdserverpb.KV/Txn";
 const RANGE: &str = "/etcdserverpb.KV/Range";
 
 /// A backend on one etcd cluster.
-pub type Etcd = Recorded<EtcdStore>;
+pub type Etcd = CasBackend<EtcdStore>;
 
 /// The records of one scope in an etcd cluster.
 pub struct EtcdStore {
@@ -135,11 +135,11 @@ impl EtcdStore {
             };
             if !matches!(
                 error.category(),
-                Category::Connection | Category::Timeout | Category::Unavailable
+                ErrorCategory::Connection | ErrorCategory::Timeout | ErrorCategory::Unavailable
             ) {
                 return Err(error);
             }
-            link.leave();
+            link.discard();
             last = Some((link, error));
         }
         let Some((link, error)) = last else {
@@ -176,14 +176,14 @@ impl EtcdStore {
                 Ok(TxnResponse { succeeded, .. }) if succeeded => self.trust.is_told(),
                 Ok(_) => {}
                 // Reads and the check need no space.
-                Err(error) if error.category() == Category::Full => return Ok(()),
+                Err(error) if error.category() == ErrorCategory::Full => return Ok(()),
                 Err(error) => return Err(error),
             }
         }
         let message = "too many sidecars write the keys of the scope at once";
         Err(BackendError::new(
-            Category::Unavailable,
-            Outcome::NotApplied,
+            ErrorCategory::Unavailable,
+            CallOutcome::NotApplied,
             message,
         ))
     }
@@ -202,7 +202,8 @@ impl EtcdStore {
         let message = format!(
             "etcd has locks of this policy in an earlier format; stop the sidecars that use them, then remove them: etcdctl del --prefix '{prefix}'"
         );
-        Err(BackendError::refused(Category::Config, message).with_reason("VersionUnsupported"))
+        Err(BackendError::not_applied(ErrorCategory::Config, message)
+            .with_reason("VersionUnsupported"))
     }
 
     /// A lease that ends `ttl` after the server received the request.
@@ -228,7 +229,7 @@ impl EtcdStore {
         let mut base = self.base.lock();
         *base = base
             .of(kvs)
-            .map_err(|why| unreadable(self, &Name::Floor, &why.into()))?;
+            .map_err(|why| unreadable(self, &RecordName::Floor, &why.into()))?;
         Ok(base.clone())
     }
 
@@ -274,29 +275,29 @@ impl EtcdStore {
 }
 
 impl Store for EtcdStore {
-    const PROFILE: Profile = Profile::ETCD;
+    const PROFILE: BackendProfile = BackendProfile::ETCD;
 
     fn note_ttl(&self, ttl: Duration) {
         self.connections.note(ttl);
     }
 
-    fn removal(&self, name: &Name) -> String {
+    fn removal(&self, name: &RecordName) -> String {
         let key = name::stored(&self.config.scope, name);
         let key = String::from_utf8_lossy(&key).replace('\'', r"'\''");
         format!("etcdctl del '{key}'")
     }
 
-    async fn read(&self, name: &Name) -> Result<Option<Stored>, BackendError> {
+    async fn read(&self, name: &RecordName) -> Result<Option<StoredRecord>, BackendError> {
         let session = self.session().await?;
         let key = name::stored(&self.config.scope, name);
         let answer = self
             .range(&session.link, RangeRequest::of((key, Vec::new())))
             .await;
-        let answer = answer.map_err(|error| error.with_outcome(Outcome::NotApplied))?;
+        let answer = answer.map_err(|error| error.with_outcome(CallOutcome::NotApplied))?;
         Ok(answer.kvs.into_iter().next().map(|kv| session.stored(kv)))
     }
 
-    async fn write(&self, put: Put<'_>) -> Result<Written, BackendError> {
+    async fn write(&self, put: ConditionalWrite<'_>) -> Result<WriteResult, BackendError> {
         let session = self.session().await?;
         let mut base = self.base.lock().clone();
         if put.is_grant {
@@ -307,13 +308,13 @@ impl Store for EtcdStore {
             self.may_grant(&base)?;
         }
         if base.floor() != put.floor {
-            return Ok(Written::Changed);
+            return Ok(WriteResult::Changed);
         }
         let expected = put
             .version
             .map_or(Some(0), |version| session.revision(version));
         let Some(expected) = expected else {
-            return Ok(Written::Changed);
+            return Ok(WriteResult::Changed);
         };
 
         let key = name::stored(&self.config.scope, put.name);
@@ -332,14 +333,14 @@ impl Store for EtcdStore {
         let request = transaction(compare, vec![write], reads);
         let (revision, mut answer) = self.transact(&session.link, request).await?;
         if answer.succeeded {
-            return Ok(Written::Done(session.version(revision)));
+            return Ok(WriteResult::Done(session.version(revision)));
         }
         if let Some(base) = read_by(answer.responses.pop()) {
             self.note_base(base)?;
         }
         Ok(match read_by(answer.responses.pop()) {
-            Some(kvs) => Written::Found(kvs.into_iter().next().map(|kv| session.stored(kv))),
-            None => Written::Changed,
+            Some(kvs) => WriteResult::Found(kvs.into_iter().next().map(|kv| session.stored(kv))),
+            None => WriteResult::Changed,
         })
     }
 
@@ -348,7 +349,7 @@ impl Store for EtcdStore {
         Ok(self.base.lock().floor())
     }
 
-    fn wall(&self) -> i64 {
+    fn wall_clock_ms(&self) -> i64 {
         self.connections.dial().server_clock.unix_millis()
     }
 
@@ -356,7 +357,7 @@ impl Store for EtcdStore {
         self.keep_watching(watcher).await;
     }
 
-    async fn list(&self, from: Option<String>) -> Result<Page, BackendError> {
+    async fn list(&self, from: Option<String>) -> Result<RecordPage, BackendError> {
         let after = from.and_then(|from| name::parse(&self.config.scope, from.as_bytes()));
         let session = self.session().await?;
         for range in name::ranges_after(&self.config.scope, after.as_ref()) {
@@ -372,13 +373,17 @@ impl Store for EtcdStore {
             let records: Vec<_> = records.collect();
             if let Some((last, _)) = records.last() {
                 let next = String::from_utf8(name::stored(&self.config.scope, last)).ok();
-                return Ok(Page { records, next });
+                return Ok(RecordPage { records, next });
             }
         }
-        Ok(Page::default())
+        Ok(RecordPage::default())
     }
 
-    async fn delete(&self, records: Vec<(Name, Version)>, floor: u64) -> Result<(), BackendError> {
+    async fn delete(
+        &self,
+        records: Vec<(RecordName, RecordVersion)>,
+        floor: u64,
+    ) -> Result<(), BackendError> {
         let session = self.session().await?;
         let (header, base) = self.read_base(&session.link).await?;
         if floor > base.floor() {
@@ -417,7 +422,7 @@ impl Store for EtcdStore {
         self.connections.disconnect();
     }
 
-    fn set_times(&self, _: Ttl, max_ttl: Ttl) {
+    fn set_ttls(&self, _: Ttl, max_ttl: Ttl) {
         self.max_ttl.store(max_ttl.as_millis(), Ordering::Relaxed);
     }
 }

@@ -9,15 +9,15 @@ use std::{sync::Arc, time::Duration};
 
 use pawl_lock::{
     BackendError,
-    backend::{Finding, Profile},
-    record::Version,
+    backend::{BackendProfile, Finding},
+    record::RecordVersion,
 };
 use serde_json::{Value, json};
 
-use super::{Name, Page, Put, Store, Stored, Written};
+use super::{ConditionalWrite, RecordName, RecordPage, Store, StoredRecord, WriteResult};
 use crate::{
-    cas::{Recorded, floor::KnownFloor, server_clock::ServerClock, store::Watcher},
-    connection::link::Link,
+    cas::{CasBackend, floor::KnownFloor, server_clock::ServerClock, store::Watcher},
+    connection::manager::ConnectionManager,
 };
 pub use budget::Budget;
 pub use config::{ApiAccess, KubernetesConfig};
@@ -33,13 +33,13 @@ mod server;
 mod watch;
 
 /// A backend on the Leases of one namespace.
-pub type Kubernetes = Recorded<KubernetesStore>;
+pub type Kubernetes = CasBackend<KubernetesStore>;
 
 /// The records of one scope in a namespace.
 pub struct KubernetesStore {
     config: KubernetesConfig,
     leases: Leases,
-    link: Link<ApiAccess>,
+    link: ConnectionManager<ApiAccess>,
     floor: KnownFloor,
     server_clock: ServerClock,
     rights: check::Rights,
@@ -51,7 +51,7 @@ impl Kubernetes {
         let clock = config.clock.clone();
         let store = KubernetesStore {
             leases: Leases::new(config.scope.clone(), &config.policy),
-            link: Link::to(config.access.clone(), Arc::default()),
+            link: ConnectionManager::to(config.access.clone(), Arc::default()),
             floor: KnownFloor::new(clock.clone()),
             server_clock: ServerClock::new(clock.clone()),
             rights: check::Rights::default(),
@@ -62,20 +62,20 @@ impl Kubernetes {
 }
 
 impl KubernetesStore {
-    fn path(&self, name: &Name) -> String {
+    fn path(&self, name: &RecordName) -> String {
         format!("/{}", self.leases.name(name))
     }
 }
 
 impl Store for KubernetesStore {
-    const PROFILE: Profile = Profile::KUBERNETES;
+    const PROFILE: BackendProfile = BackendProfile::KUBERNETES;
     const MAX_CALLS: usize = 32;
 
     async fn admit(&self) -> Result<(), BackendError> {
         self.config.budget.admit(&self.config.clock).await
     }
 
-    fn removal(&self, name: &Name) -> String {
+    fn removal(&self, name: &RecordName) -> String {
         format!(
             "kubectl delete lease -n {} {}",
             self.config.namespace,
@@ -83,20 +83,20 @@ impl Store for KubernetesStore {
         )
     }
 
-    async fn read(&self, name: &Name) -> Result<Option<Stored>, BackendError> {
+    async fn read(&self, name: &RecordName) -> Result<Option<StoredRecord>, BackendError> {
         let lease = self.send(Operation::Get, &self.path(name), None).await?;
         Ok(lease.map(lease::stored))
     }
 
-    async fn write(&self, put: Put<'_>) -> Result<Written, BackendError> {
+    async fn write(&self, put: ConditionalWrite<'_>) -> Result<WriteResult, BackendError> {
         let (operation, path) = match put.version {
             None => (Operation::Create, String::new()),
             Some(_) => (Operation::Update, self.path(put.name)),
         };
-        let object = self.leases.object(&put, self.wall());
+        let object = self.leases.object(&put, self.wall_clock_ms());
         let written = self.send(operation, &path, Some(object)).await?;
-        Ok(written.map_or(Written::Changed, |lease| {
-            Written::Done(lease::stored(lease).version)
+        Ok(written.map_or(WriteResult::Changed, |lease| {
+            WriteResult::Done(lease::stored(lease).version)
         }))
     }
 
@@ -104,7 +104,7 @@ impl Store for KubernetesStore {
         self.floor.get(self).await
     }
 
-    fn wall(&self) -> i64 {
+    fn wall_clock_ms(&self) -> i64 {
         self.server_clock.unix_millis()
     }
 
@@ -112,12 +112,16 @@ impl Store for KubernetesStore {
         self.keep_watching(watcher).await;
     }
 
-    async fn list(&self, from: Option<String>) -> Result<Page, BackendError> {
+    async fn list(&self, from: Option<String>) -> Result<RecordPage, BackendError> {
         self.admit().await?;
         Ok(self.page(&self.leases.selector(), from).await?.0)
     }
 
-    async fn delete(&self, records: Vec<(Name, Version)>, floor: u64) -> Result<(), BackendError> {
+    async fn delete(
+        &self,
+        records: Vec<(RecordName, RecordVersion)>,
+        floor: u64,
+    ) -> Result<(), BackendError> {
         if self.floor.raise(self, floor).await? {
             for (name, version) in records {
                 self.admit().await?;

@@ -18,15 +18,15 @@ use parking_lot::Mutex;
 use pawl_kit::clock::Clock;
 use pawl_lock::{
     BackendError, Instant,
-    backend::{Category, Outcome, Profile},
-    record::Version,
+    backend::{BackendProfile, CallOutcome, ErrorCategory},
+    record::RecordVersion,
 };
 use tokio::sync::broadcast::{self, error::RecvError};
 
-use super::{Name, Page, Put, Store, Stored, Written};
+use super::{ConditionalWrite, RecordName, RecordPage, Store, StoredRecord, WriteResult};
 use crate::{
     Scope,
-    cas::{Recorded, store::Watcher},
+    cas::{CasBackend, store::Watcher},
 };
 
 /// The most fenced keys in one scope.
@@ -43,7 +43,7 @@ pub struct MemoryStore {
 }
 
 /// One sidecar's access to a [`MemoryStore`], for one scope.
-pub type Memory = Recorded<Local>;
+pub type Memory = CasBackend<Local>;
 
 /// The records of a scope.
 pub struct Local {
@@ -55,12 +55,12 @@ pub struct Local {
 
 struct Records {
     state: Mutex<Contents>,
-    changes: broadcast::Sender<Name>,
+    changes: broadcast::Sender<RecordName>,
 }
 
 #[derive(Default)]
 struct Contents {
-    records: BTreeMap<Name, Record>,
+    records: BTreeMap<RecordName, Record>,
     versions: u64,
     fences: usize,
     /// The highest token of deleted records.
@@ -101,51 +101,51 @@ impl MemoryStore {
 }
 
 impl Contents {
-    fn get(&self, name: &Name, now: Instant) -> Option<Stored> {
+    fn get(&self, name: &RecordName, now: Instant) -> Option<StoredRecord> {
         let record = self.records.get(name)?;
-        Some(Stored {
+        Some(StoredRecord {
             value: record.value.clone(),
-            version: Version(record.version.to_string().into()),
+            version: RecordVersion(record.version.to_string().into()),
             age: now.saturating_since(record.written),
         })
     }
 
-    fn remove(&mut self, name: &Name) {
+    fn remove(&mut self, name: &RecordName) {
         self.records.remove(name);
-        self.fences -= usize::from(matches!(name, Name::Fence(_)));
+        self.fences -= usize::from(matches!(name, RecordName::Fence(_)));
     }
 }
 
 impl Store for Local {
-    const PROFILE: Profile = Profile::MEMORY;
+    const PROFILE: BackendProfile = BackendProfile::MEMORY;
     const IS_LOCAL: bool = true;
 
     fn pace(&self) -> Duration {
         Duration::ZERO
     }
 
-    fn removal(&self, _: &Name) -> String {
+    fn removal(&self, _: &RecordName) -> String {
         "restart the sidecar".to_owned()
     }
 
-    async fn read(&self, name: &Name) -> Result<Option<Stored>, BackendError> {
+    async fn read(&self, name: &RecordName) -> Result<Option<StoredRecord>, BackendError> {
         Ok(self.records.state.lock().get(name, self.clock.now()))
     }
 
-    async fn write(&self, put: Put<'_>) -> Result<Written, BackendError> {
+    async fn write(&self, put: ConditionalWrite<'_>) -> Result<WriteResult, BackendError> {
         let now = self.clock.now();
         let mut state = self.records.state.lock();
         let current = state.get(put.name, now);
         let has_floor = put.version.is_some() || put.floor == state.floor;
         if current.as_ref().map(|stored| &stored.version) != put.version || !has_floor {
-            return Ok(Written::Found(current));
+            return Ok(WriteResult::Found(current));
         }
-        let is_new_fence = current.is_none() && matches!(put.name, Name::Fence(_));
+        let is_new_fence = current.is_none() && matches!(put.name, RecordName::Fence(_));
         if is_new_fence && state.fences == MAX_FENCES {
             let message = "the memory backend cannot fence any more keys";
             return Err(BackendError::new(
-                Category::Full,
-                Outcome::NotApplied,
+                ErrorCategory::Full,
+                CallOutcome::NotApplied,
                 message,
             ));
         }
@@ -153,7 +153,7 @@ impl Store for Local {
         state.versions += 1;
         let version = state.versions;
         let free = put.lock.filter(|lock| lock.claims.is_empty());
-        if let Some(unused) = free.filter(|lock| !lock.is_marked(self.wall())) {
+        if let Some(unused) = free.filter(|lock| !lock.is_marked(self.wall_clock_ms())) {
             state.floor = state.floor.max(unused.token);
             state.remove(put.name);
         } else {
@@ -169,14 +169,14 @@ impl Store for Local {
         if self.records.changes.receiver_count() > 1 {
             let _ = self.records.changes.send(put.name.clone());
         }
-        Ok(Written::Done(Version(version.to_string().into())))
+        Ok(WriteResult::Done(RecordVersion(version.to_string().into())))
     }
 
     async fn floor(&self) -> Result<u64, BackendError> {
         Ok(self.records.state.lock().floor)
     }
 
-    fn wall(&self) -> i64 {
+    fn wall_clock_ms(&self) -> i64 {
         let (wall, at) = self.epoch;
         let passed = self.clock.now().saturating_since(at).as_millis();
         wall.saturating_add(i64::try_from(passed).unwrap_or(i64::MAX))
@@ -188,7 +188,7 @@ impl Store for Local {
             match changes.recv().await {
                 Ok(name) => {
                     let stored = self.records.state.lock().get(&name, self.clock.now());
-                    watcher.changed(&name, stored, self.wall());
+                    watcher.changed(&name, stored, self.wall_clock_ms());
                 }
                 Err(RecvError::Lagged(_)) => watcher.forget(),
                 // The sender lives as long as this store.
@@ -197,19 +197,23 @@ impl Store for Local {
         }
     }
 
-    async fn list(&self, from: Option<String>) -> Result<Page, BackendError> {
+    async fn list(&self, from: Option<String>) -> Result<RecordPage, BackendError> {
         let now = self.clock.now();
         let state = self.records.state.lock();
         let first = from.and_then(|from| from.parse().ok()).unwrap_or(0);
         let names = state.records.keys().skip(first).take(PAGE);
         let records = names.filter_map(|name| Some((name.clone(), state.get(name, now)?)));
-        Ok(Page {
+        Ok(RecordPage {
             records: records.collect(),
             next: (first + PAGE < state.records.len()).then(|| (first + PAGE).to_string()),
         })
     }
 
-    async fn delete(&self, records: Vec<(Name, Version)>, floor: u64) -> Result<(), BackendError> {
+    async fn delete(
+        &self,
+        records: Vec<(RecordName, RecordVersion)>,
+        floor: u64,
+    ) -> Result<(), BackendError> {
         let now = self.clock.now();
         let mut state = self.records.state.lock();
         state.floor = state.floor.max(floor);

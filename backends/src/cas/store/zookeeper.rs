@@ -12,22 +12,22 @@ use parking_lot::Mutex;
 use pawl_kit::clock::Clock;
 use pawl_lock::{
     BackendError,
-    backend::{Finding, Profile},
-    record::{Floor, Form as _, Version},
+    backend::{BackendProfile, Finding},
+    record::{FloorRecord, RecordCodec as _, RecordVersion},
 };
 
-use super::{Name, Page, Put, Store, Stored, Written};
+use super::{ConditionalWrite, RecordName, RecordPage, Store, StoredRecord, WriteResult};
 use crate::{
-    Login, Scope, Source,
+    Login, Scope, ValueSource,
     cas::{
-        Recorded,
+        CasBackend,
         server_clock::ServerClock,
-        store::{Watch, Watcher},
+        store::{WatchCommand, Watcher},
         watches,
     },
     connection::{
         backoff::FilesVersion,
-        link::{Link, Open},
+        manager::{ConnectionManager, OpenConnection},
     },
 };
 use connection::Replies;
@@ -53,9 +53,9 @@ pub struct ZookeeperConfig {
     /// The path below which all nodes are created.
     pub chroot: String,
     /// The login for the scheme `digest`, read before each connection.
-    pub login: Source<Option<Login>>,
+    pub login: ValueSource<Option<Login>>,
     /// TLS to the servers, read before each connection; `None` for plain text.
-    pub tls: Option<Source<Arc<rustls::ClientConfig>>>,
+    pub tls: Option<ValueSource<Arc<rustls::ClientConfig>>>,
     /// The version of the policy's secret files. While the login or a certificate is refused, another version causes the next attempt
     /// at once.
     pub files: FilesVersion,
@@ -68,13 +68,13 @@ pub struct ZookeeperConfig {
 }
 
 /// A backend on one ensemble.
-pub type Zookeeper = Recorded<ZookeeperStore>;
+pub type Zookeeper = CasBackend<ZookeeperStore>;
 
 /// The records of one scope in an ensemble.
 pub struct ZookeeperStore {
-    link: Link<Ensemble>,
+    link: ConnectionManager<Ensemble>,
     /// The records that are watched on the connection in use, by their paths.
-    watched: Mutex<HashMap<String, Name>>,
+    watched: Mutex<HashMap<String, RecordName>>,
 }
 
 impl Zookeeper {
@@ -96,7 +96,7 @@ impl Zookeeper {
             root,
             server_clock: ServerClock::new(clock.clone()),
         };
-        let link = Link::to(ensemble, Arc::default());
+        let link = ConnectionManager::to(ensemble, Arc::default());
         let watched = Mutex::default();
         Self::new(ZookeeperStore { link, watched }, clock)
     }
@@ -107,14 +107,18 @@ impl ZookeeperStore {
         self.link.dial().root.clone()
     }
 
-    fn path(&self, name: &Name) -> String {
+    fn path(&self, name: &RecordName) -> String {
         let Ensemble { config, root, .. } = self.link.dial();
         let short = name.short(&config.scope);
         let shard = short.chars().last().filter(char::is_ascii_hexdigit);
         format!("{root}/{}/{short}", shard.unwrap_or('0'))
     }
 
-    async fn call(&self, link: &Open<Session>, ops: Vec<Op>) -> Result<Replies, BackendError> {
+    async fn call(
+        &self,
+        link: &OpenConnection<Session>,
+        ops: Vec<Op>,
+    ) -> Result<Replies, BackendError> {
         let answer = self.link.answered(link, link.connection.call(ops)).await;
         answer.unwrap_or_else(|| Err(errors::broken(&link.connection.server)))
     }
@@ -122,10 +126,10 @@ impl ZookeeperStore {
     /// Reads a record after another operation on its path.
     async fn read_after(
         &self,
-        link: &Open<Session>,
+        link: &OpenConnection<Session>,
         first: fn(String) -> Op,
-        name: &Name,
-    ) -> Result<Option<Stored>, BackendError> {
+        name: &RecordName,
+    ) -> Result<Option<StoredRecord>, BackendError> {
         let (root, path) = (link.root(), self.path(name));
         let ops = vec![first(path.clone()), Op::GetData(path.clone())];
         link.stored(root, &path, self.call(link, ops).await?.pop())
@@ -133,12 +137,12 @@ impl ZookeeperStore {
 
     fn note_root(
         &self,
-        link: &Open<Session>,
+        link: &OpenConnection<Session>,
         reply: Option<Result<Reply, Code>>,
     ) -> Result<Root, BackendError> {
         // The next connection creates the node anew, or logs in with a new password.
         link.note_root(&self.root(), reply)
-            .inspect_err(|_| link.leave())
+            .inspect_err(|_| link.discard())
     }
 
     /// Reports changes until the connection ends. A watch reports one change, so it is set again with each read.
@@ -151,19 +155,19 @@ impl ZookeeperStore {
         let mut changes = link.connection.changes.lock().await;
         watcher.forget();
         let (watched, mut reads) = (&self.watched, FuturesUnordered::new());
-        let read = |name: Name| async move {
+        let read = |name: RecordName| async move {
             let stored = self.read_after(link, Op::Watch, &name).await?;
-            watcher.changed(&name, stored, self.wall());
+            watcher.changed(&name, stored, self.wall_clock_ms());
             Ok::<_, BackendError>(())
         };
         loop {
             tokio::select! {
                 watch = watcher.next_watch(), if reads.len() < BATCH => match watch {
-                    Watch::Begin(name, _) => {
+                    WatchCommand::Begin(name, _) => {
                         watched.lock().insert(self.path(&name), name.clone());
                         reads.push(read(name));
                     }
-                    Watch::End(name) => drop(watched.lock().remove(&self.path(&name))),
+                    WatchCommand::End(name) => drop(watched.lock().remove(&self.path(&name))),
                 },
                 path = changes.recv() => match path {
                     Some(path) => reads.extend(watched.lock().get(&path).cloned().map(read)),
@@ -173,14 +177,14 @@ impl ZookeeperStore {
                     done?;
                     *failures = 0;
                 }
-                () = link.is_left() => return Ok(()),
+                () = link.discarded() => return Ok(()),
             }
         }
     }
 }
 
 impl Store for ZookeeperStore {
-    const PROFILE: Profile = Profile::ZOOKEEPER;
+    const PROFILE: BackendProfile = BackendProfile::ZOOKEEPER;
     // The server answers in order, so a beat waits for all calls that are under way.
     const MAX_CALLS: usize = 512;
 
@@ -189,20 +193,20 @@ impl Store for ZookeeperStore {
     }
 
     // A server sends the notification of a change before the answer to any later write, such as a beat.
-    fn misses_no_change(&self, name: &Name) -> bool {
+    fn misses_no_change(&self, name: &RecordName) -> bool {
         self.watched.lock().contains_key(&self.path(name))
     }
 
-    fn removal(&self, name: &Name) -> String {
+    fn removal(&self, name: &RecordName) -> String {
         format!("zkCli.sh delete {}", self.path(name))
     }
 
-    async fn read(&self, name: &Name) -> Result<Option<Stored>, BackendError> {
+    async fn read(&self, name: &RecordName) -> Result<Option<StoredRecord>, BackendError> {
         let link = self.link.connection().await?;
         self.read_after(&link, Op::Sync, name).await
     }
 
-    async fn write(&self, put: Put<'_>) -> Result<Written, BackendError> {
+    async fn write(&self, put: ConditionalWrite<'_>) -> Result<WriteResult, BackendError> {
         let link = self.link.connection().await?;
         let (root, path, data) = (link.root(), self.path(put.name), put.value);
         let (write, next) = match put.version.map(|version| link.node_version(root, version)) {
@@ -222,7 +226,7 @@ impl Store for ZookeeperStore {
                 },
                 0,
             ),
-            _ => return Ok(Written::Changed),
+            _ => return Ok(WriteResult::Changed),
         };
         let check = Op::Check {
             path: self.root(),
@@ -236,9 +240,9 @@ impl Store for ZookeeperStore {
         }
         let mut replies = self.call(&link, ops).await?;
         match replies.remove(0) {
-            Ok(_) => return Ok(Written::Done(link.version(root, next))),
+            Ok(_) => return Ok(WriteResult::Done(link.version(root, next))),
             // A shard was deleted, which the next connection creates.
-            Err(Code::NO_NODE) if put.version.is_none() => link.leave(),
+            Err(Code::NO_NODE) if put.version.is_none() => link.discard(),
             Err(code) if code.is_conflict() => {}
             Err(code) => return Err(code.failure(&link.connection.server, &path)),
         }
@@ -247,14 +251,14 @@ impl Store for ZookeeperStore {
         }
         let record = replies.pop();
         let root = self.note_root(&link, replies.pop())?;
-        Ok(Written::Found(link.stored(root, &path, record)?))
+        Ok(WriteResult::Found(link.stored(root, &path, record)?))
     }
 
     async fn floor(&self) -> Result<u64, BackendError> {
         Ok(self.link.connection().await?.root().floor)
     }
 
-    fn wall(&self) -> i64 {
+    fn wall_clock_ms(&self) -> i64 {
         self.link.dial().server_clock.unix_millis()
     }
 
@@ -267,7 +271,7 @@ impl Store for ZookeeperStore {
         }
     }
 
-    async fn list(&self, from: Option<String>) -> Result<Page, BackendError> {
+    async fn list(&self, from: Option<String>) -> Result<RecordPage, BackendError> {
         let link = self.link.connection().await?;
         let shard: u32 = from.and_then(|from| from.parse().ok()).unwrap_or(0);
         let folder = format!("{}/{shard:x}", self.root());
@@ -284,22 +288,26 @@ impl Store for ZookeeperStore {
                 records.extend(batch.iter().zip(replies).filter_map(|(child, reply)| {
                     let stored = link.stored(root, &folder, Some(reply)).ok()??;
                     let name =
-                        Name::of_short(&self.link.dial().config.scope, child, &stored.value)?;
+                        RecordName::of_short(&self.link.dial().config.scope, child, &stored.value)?;
                     Some((name, stored))
                 }));
             }
         }
         let next = (shard + 1 < SHARDS).then(|| (shard + 1).to_string());
-        Ok(Page { records, next })
+        Ok(RecordPage { records, next })
     }
 
-    async fn delete(&self, records: Vec<(Name, Version)>, floor: u64) -> Result<(), BackendError> {
+    async fn delete(
+        &self,
+        records: Vec<(RecordName, RecordVersion)>,
+        floor: u64,
+    ) -> Result<(), BackendError> {
         let link = self.link.connection().await?;
         let root = link.root();
         // The versions stay valid as long as the scope's node is changed by these deletions alone.
         let mut version = root.version;
         for batch in records.chunks(BATCH) {
-            let data = Floor::at(floor.max(root.floor)).value();
+            let data = FloorRecord::at(floor.max(root.floor)).encode();
             let mut parts = vec![Op::SetData {
                 path: self.root(),
                 data,

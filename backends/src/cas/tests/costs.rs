@@ -9,9 +9,9 @@ use crate::{
 };
 
 fn sidecar(world: &Arc<World>, number: usize, keys: &[Key]) -> Sidecar {
-    let terms = Terms {
-        order: Order::Fifo,
-        poll: millis(1_000),
+    let terms = SlotConfig {
+        order: QueueOrder::Fifo,
+        poll_interval: millis(1_000),
         call_timeout: millis(2_000),
         ..terms()
     };
@@ -19,7 +19,7 @@ fn sidecar(world: &Arc<World>, number: usize, keys: &[Key]) -> Sidecar {
 }
 
 /// Asks for a lease with a ttl of 10 s.
-fn ask(sidecar: &Sidecar, key: &Key) -> oneshot::Receiver<Option<pawl_lock::lease::Grant>> {
+fn ask(sidecar: &Sidecar, key: &Key) -> oneshot::Receiver<Option<pawl_lock::lease::LeaseGrant>> {
     let max_hold = Duration::from_hours(1);
     let wait_until = sidecar.process.now().saturating_add(max_hold);
     let (answer, answered) = oneshot::channel();

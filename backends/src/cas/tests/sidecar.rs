@@ -6,10 +6,13 @@ use futures::{StreamExt as _, future::BoxFuture, stream::FuturesUnordered};
 use parking_lot::Mutex;
 use pawl_lock::{
     Backend, BackendError, Key, LeaseRef, LeaseState,
-    backend::{BackendEvent, Events},
-    lease::Grant,
-    name::HoldIds,
-    slot::{Action, Call, CallAnswer, CallId, Event, NewWaiter, Slot, Terms, WaiterId},
+    backend::{BackendEvent, EventHandler},
+    lease::LeaseGrant,
+    name::HoldIdGenerator,
+    slot::{
+        BackendCall, CallId, CallResponse, NewWaiter, Slot, SlotAction, SlotConfig, SlotEvent,
+        WaiterId,
+    },
 };
 use tokio::{
     sync::{mpsc, oneshot},
@@ -18,19 +21,19 @@ use tokio::{
 };
 
 use super::world::{Process, Wire, World, random};
-use crate::cas::Recorded;
+use crate::cas::CasBackend;
 
 /// A message of a caller to a slot.
 pub(super) enum Message {
-    Event(Event),
-    Acquire(NewWaiter, oneshot::Sender<Option<Grant>>),
+    Event(SlotEvent),
+    Acquire(NewWaiter, oneshot::Sender<Option<LeaseGrant>>),
     /// Asks for the deadline of a lease; `None` if it is lost.
     Look(LeaseRef, oneshot::Sender<Option<pawl_lock::Instant>>),
 }
 
 pub(super) struct Sidecar {
     pub(super) process: Arc<Process>,
-    pub(super) backend: Arc<Recorded<Wire>>,
+    pub(super) backend: Arc<CasBackend<Wire>>,
     slots: Slots,
     _tasks: JoinSet<()>,
 }
@@ -39,34 +42,36 @@ type Slots = Arc<Mutex<BTreeMap<Key, mpsc::UnboundedSender<Message>>>>;
 
 struct Hints(Slots);
 
-impl Events for Hints {
+impl EventHandler for Hints {
     fn notify(&self, event: BackendEvent) {
         let slots = self.0.lock();
-        let send = |key: &Key, event: Event| {
+        let send = |key: &Key, event: SlotEvent| {
             if let Some(slot) = slots.get(key) {
                 let _ = slot.send(Message::Event(event));
             }
         };
         match event {
-            BackendEvent::Wanted { key, wanted } => send(&key, Event::Wanted(wanted)),
-            BackendEvent::Turn { key } => send(&key, Event::Turn),
+            BackendEvent::Wanted { key, wanted } => send(&key, SlotEvent::Wanted(wanted)),
+            BackendEvent::MayBeFree { key } => send(&key, SlotEvent::MayBeFree),
             BackendEvent::Granted {
                 key,
                 hold,
-                request,
+                sequence: request,
                 granted,
             } => send(
                 &key,
-                Event::Granted {
+                SlotEvent::Granted {
                     hold,
-                    request,
+                    sequence: request,
                     granted,
                 },
             ),
-            BackendEvent::Resync => slots.keys().for_each(|key| send(key, Event::Reconnected)),
+            BackendEvent::Resync => slots
+                .keys()
+                .for_each(|key| send(key, SlotEvent::Reconnected)),
             BackendEvent::SessionLost { session } => {
                 for key in slots.keys() {
-                    send(key, Event::SessionLost { session });
+                    send(key, SlotEvent::SessionLost { session });
                 }
             }
         }
@@ -78,13 +83,13 @@ impl Sidecar {
         world: &Arc<World>,
         process: Arc<Process>,
         keys: &[Key],
-        terms: &Terms,
+        terms: &SlotConfig,
     ) -> Self {
         let wire = Wire {
             world: Arc::clone(world),
             process: Arc::clone(&process),
         };
-        let mut backend = Recorded::new(wire, process.clock());
+        let mut backend = CasBackend::new(wire, process.clock());
         backend.cache.random = random;
         let backend = Arc::new(backend);
         let slots = Slots::default();
@@ -98,7 +103,7 @@ impl Sidecar {
             let slot = Slot::new(
                 key.clone(),
                 Arc::new(terms.clone()),
-                HoldIds::new(id, number),
+                HoldIdGenerator::new(id, number),
             );
             let backend = Arc::clone(&backend) as Arc<dyn Backend>;
             tasks.spawn(serve(slot, Arc::clone(&process), backend, messages));
@@ -125,9 +130,9 @@ async fn serve(
     backend: Arc<dyn Backend>,
     mut messages: mpsc::UnboundedReceiver<Message>,
 ) {
-    let mut calls: FuturesUnordered<BoxFuture<'static, (CallId, CallAnswer)>> =
+    let mut calls: FuturesUnordered<BoxFuture<'static, (CallId, CallResponse)>> =
         FuturesUnordered::new();
-    let mut waiters: BTreeMap<WaiterId, oneshot::Sender<Option<Grant>>> = BTreeMap::new();
+    let mut waiters: BTreeMap<WaiterId, oneshot::Sender<Option<LeaseGrant>>> = BTreeMap::new();
     loop {
         let wake = slot.next_wake().map(|wake| process.truth(wake));
         let tick = async {
@@ -146,31 +151,31 @@ async fn serve(
                 Some(Message::Event(event)) => event,
                 Some(Message::Acquire(acquire, answer)) => {
                     waiters.insert(acquire.waiter, answer);
-                    Event::Acquire(acquire)
+                    SlotEvent::Acquire(acquire)
                 }
                 Some(Message::Look(lease, answer)) => {
                     look = Some((lease, answer));
-                    Event::Touch(lease)
+                    SlotEvent::Touch(lease)
                 }
             },
-            Some((call, answer)) = calls.next() => Event::CallAnswer { call, answer },
-            () = tick => Event::Tick,
+            Some((call, answer)) = calls.next() => SlotEvent::CallFinished { call, response: answer },
+            () = tick => SlotEvent::Tick,
         };
         process.thaw().await;
         let mut actions = Vec::new();
-        slot.on(process.now(), event, &mut actions);
+        slot.handle(process.now(), event, &mut actions);
         if let Some((lease, answer)) = look {
             let view = slot.lease(process.now(), lease);
             let is_held = |state| matches!(state, LeaseState::Held | LeaseState::Uncertain);
             let view = view.filter(|view| is_held(view.state));
             if let Some(view) = &view {
-                slot.record_promise(lease, view.deadline);
+                slot.record_reported_expiry(lease, view.deadline);
             }
             let _ = answer.send(view.map(|view| view.deadline.instant()));
         }
         while let Some(action) = actions.pop() {
             match action {
-                Action::Call { id, call, timeout } => {
+                SlotAction::Call { id, call, timeout } => {
                     let (backend, process) = (Arc::clone(&backend), Arc::clone(&process));
                     calls.push(Box::pin(async move {
                         let answer = make(&*backend, call, timeout).await;
@@ -178,18 +183,18 @@ async fn serve(
                         (id, answer)
                     }));
                 }
-                Action::Grant { waiter, grant } => {
+                SlotAction::Grant { waiter, grant } => {
                     let lease = grant.lease;
                     let waiter = waiters.remove(&waiter);
                     if waiter.is_none_or(|waiter| waiter.send(Some(grant)).is_err()) {
-                        let release = Event::Release {
+                        let release = SlotEvent::Release {
                             lease,
                             confirm: false,
                         };
-                        slot.on(process.now(), release, &mut actions);
+                        slot.handle(process.now(), release, &mut actions);
                     }
                 }
-                Action::Refuse { waiter, .. } => {
+                SlotAction::Refuse { waiter, .. } => {
                     if let Some(waiter) = waiters.remove(&waiter) {
                         let _ = waiter.send(None);
                     }
@@ -200,7 +205,7 @@ async fn serve(
     }
 }
 
-async fn make(backend: &dyn Backend, call: Call, limit: Duration) -> CallAnswer {
+async fn make(backend: &dyn Backend, call: BackendCall, limit: Duration) -> CallResponse {
     async fn within<T>(
         limit: Duration,
         call: impl Future<Output = Result<T, BackendError>>,
@@ -209,15 +214,17 @@ async fn make(backend: &dyn Backend, call: Call, limit: Duration) -> CallAnswer 
         timeout(limit, call).await.unwrap_or_else(late)
     }
     match call {
-        Call::Acquire(request) => {
-            CallAnswer::Acquire(within(limit, backend.acquire(&request)).await)
+        BackendCall::Acquire(request) => {
+            CallResponse::Acquire(within(limit, backend.acquire(&request)).await)
         }
-        Call::Renew(request) => CallAnswer::Renew(within(limit, backend.renew(&request)).await),
-        Call::Release(request) => {
-            CallAnswer::Release(within(limit, backend.release(&request)).await)
+        BackendCall::Renew(request) => {
+            CallResponse::Renew(within(limit, backend.renew(&request)).await)
         }
-        Call::Abandon(request) => {
-            CallAnswer::Abandon(within(limit, backend.abandon(&request)).await)
+        BackendCall::Release(request) => {
+            CallResponse::Release(within(limit, backend.release(&request)).await)
+        }
+        BackendCall::Abandon(request) => {
+            CallResponse::Abandon(within(limit, backend.abandon(&request)).await)
         }
     }
 }

@@ -3,53 +3,53 @@
 use pawl_lock::{
     Backend as _, BackendToken, Deadline, HoldId,
     backend::{
-        Acquired, Attempt, BackendEvent, Events, NewMark, Place, ReleaseRequest, RenewRequest,
-        Renewed,
+        AcquireRequest, AcquireResponse, BackendEvent, EventHandler, NewMark, QueueEntry,
+        ReleaseRequest, RenewRequest, RenewResponse,
     },
-    record::{Form as _, Record},
+    record::{LockRecord, RecordCodec as _},
 };
 
 use super::{costs::calm, world::Wire, *};
 use crate::cas::store::Watcher as _;
 use crate::cas::{
-    Recorded,
-    store::{Name, PACE, Store as _},
+    CasBackend,
+    store::{PACE, RecordName, Store as _},
 };
 
 #[derive(Default)]
 struct Heard(Mutex<Vec<BackendEvent>>);
 
-impl Events for Heard {
+impl EventHandler for Heard {
     fn notify(&self, event: BackendEvent) {
         self.0.lock().push(event);
     }
 }
 
-fn backends<const N: usize>() -> [Arc<Recorded<Wire>>; N] {
+fn backends<const N: usize>() -> [Arc<CasBackend<Wire>>; N] {
     let world = calm(PACE);
     std::array::from_fn(|number| {
         let (world, process) = (Arc::clone(&world), Process::new(&world, number + 1));
         let clock = process.clock();
-        Arc::new(Recorded::new(Wire { world, process }, clock))
+        Arc::new(CasBackend::new(Wire { world, process }, clock))
     })
 }
 
 /// Runs the background work until the result is dropped.
-fn run(backend: &Arc<Recorded<Wire>>, heard: Arc<Heard>) -> JoinSet<()> {
+fn run(backend: &Arc<CasBackend<Wire>>, heard: Arc<Heard>) -> JoinSet<()> {
     JoinSet::from_iter([Arc::clone(backend).run(heard)])
 }
 
-pub(super) fn waiter(ttl: Duration, keep: Duration) -> Attempt {
-    Attempt {
+pub(super) fn waiter(ttl: Duration, keep: Duration) -> AcquireRequest {
+    AcquireRequest {
         key: Key::try_new("a").unwrap(),
         hold: HoldId::from_bits(rand::random()),
-        mode: Mode::Exclusive,
+        mode: LockMode::Exclusive,
         ttl: Ttl::try_new(ttl).unwrap(),
-        order: Order::Fifo,
-        place: Some(Place {
+        order: QueueOrder::Fifo,
+        queue_entry: Some(QueueEntry {
             age: Duration::ZERO,
-            keep,
-            request: 0,
+            ttl: keep,
+            sequence: 0,
         }),
         lock_delay: Duration::ZERO,
         owner: Owner::try_new("app").unwrap(),
@@ -57,11 +57,11 @@ pub(super) fn waiter(ttl: Duration, keep: Duration) -> Attempt {
     }
 }
 
-fn short() -> Attempt {
+fn short() -> AcquireRequest {
     waiter(millis(1_000), Duration::from_mins(4))
 }
 
-fn renewal_of(request: &Attempt) -> RenewRequest {
+fn renewal_of(request: &AcquireRequest) -> RenewRequest {
     RenewRequest {
         key: request.key.clone(),
         hold: request.hold,
@@ -69,17 +69,20 @@ fn renewal_of(request: &Attempt) -> RenewRequest {
         ttl: request.ttl,
         owner: request.owner.clone(),
         token: BackendToken::MAX,
-        is_token_wanted: false,
+        needs_new_token: false,
         is_confirming: false,
     }
 }
 
-impl Recorded<Wire> {
-    async fn gets(&self, request: &Attempt) -> bool {
-        matches!(self.acquire(request).await.unwrap(), Acquired::Granted(_))
+impl CasBackend<Wire> {
+    async fn gets(&self, request: &AcquireRequest) -> bool {
+        matches!(
+            self.acquire(request).await.unwrap(),
+            AcquireResponse::Granted(_)
+        )
     }
 
-    async fn time_to_get(&self, request: &Attempt) -> Duration {
+    async fn time_to_get(&self, request: &AcquireRequest) -> Duration {
         let start = Instant::now();
         while !self.gets(request).await && start.elapsed() < Duration::from_mins(1) {
             sleep(millis(100)).await;
@@ -87,23 +90,23 @@ impl Recorded<Wire> {
         start.elapsed()
     }
 
-    async fn extend(&self, request: &Attempt) {
+    async fn extend(&self, request: &AcquireRequest) {
         self.renew_hold(request, false).await;
     }
 
     /// Renews a hold, and asserts that it was still held.
-    async fn renew_hold(&self, request: &Attempt, is_confirming: bool) {
+    async fn renew_hold(&self, request: &AcquireRequest, is_confirming: bool) {
         let request = RenewRequest {
             is_confirming,
             ..renewal_of(request)
         };
         let renewed = self.renew(&request).await.unwrap();
-        assert_ne!(renewed, Renewed::NotOwner);
+        assert_ne!(renewed, RenewResponse::NotOwner);
     }
 
     /// Renews a hold for three ttls, so that only its heartbeat keeps it alive. Returns the expiry
     /// that the last renewal promised.
-    async fn hold_for_a_while(&self, request: &Attempt) -> Instant {
+    async fn hold_for_a_while(&self, request: &AcquireRequest) -> Instant {
         let ttl = request.ttl.as_duration();
         let mut renewed_at = Instant::now();
         for _ in 0..9 {
@@ -114,17 +117,21 @@ impl Recorded<Wire> {
         renewed_at + Deadline::validity(request.ttl)
     }
 
-    async fn record_of(&self, key: &Key) -> Option<Record> {
-        let stored = self.store.read(&Name::Lock(key.clone())).await.unwrap()?;
-        Some(Record::parse(&stored.value).unwrap())
+    async fn record_of(&self, key: &Key) -> Option<LockRecord> {
+        let stored = self
+            .store
+            .read(&RecordName::Lock(key.clone()))
+            .await
+            .unwrap()?;
+        Some(LockRecord::parse(&stored.value).unwrap())
     }
 
-    async fn let_go(&self, request: &Attempt) {
-        let Attempt {
+    async fn let_go(&self, request: &AcquireRequest) {
+        let AcquireRequest {
             key, hold, mode, ..
         } = request.clone();
         self.release(&ReleaseRequest {
-            rest: Duration::ZERO,
+            remaining_min_hold: Duration::ZERO,
             key,
             hold,
             mode,
@@ -140,7 +147,7 @@ impl Recorded<Wire> {
 async fn a_late_event_grants_nothing_that_has_expired() {
     let [a, b] = backends();
     let (first, waiting, heard) = (short(), short(), Arc::<Heard>::default());
-    let name = Name::Lock(first.key.clone());
+    let name = RecordName::Lock(first.key.clone());
     assert!(a.gets(&first).await && !b.gets(&waiting).await);
     a.let_go(&first).await;
     let given = a.store.read(&name).await.unwrap();
@@ -148,7 +155,7 @@ async fn a_late_event_grants_nothing_that_has_expired() {
     assert!(!b.gets(&waiting).await);
     let _running = run(&b, Arc::clone(&heard));
     b.cache.forget();
-    b.cache.changed(&name, given, b.store.wall());
+    b.cache.changed(&name, given, b.store.wall_clock_ms());
     let events = heard.0.lock();
     assert!(
         !events
@@ -175,13 +182,13 @@ async fn each_dead_waiter_delays_the_others_for_a_ttl() {
 async fn a_hold_whose_release_is_lost_ends_after_its_ttl_and_its_lock_delay() {
     let [a, b] = backends();
     let _running = run(&a, Arc::default());
-    let delayed = || Attempt {
+    let delayed = || AcquireRequest {
         lock_delay: millis(5_000),
         ..short()
     };
     let (lost, kept) = (
         delayed(),
-        Attempt {
+        AcquireRequest {
             key: Key::try_new("b").unwrap(),
             ..short()
         },
@@ -219,7 +226,7 @@ async fn an_attempt_without_an_answer_is_forgotten() {
 async fn a_record_stays_for_as_long_as_its_mark_and_the_next_job_sweeps_it() {
     let [a, b] = backends();
     let (run, keep) = (short(), Duration::from_hours(24));
-    let name = Name::Lock(run.key.clone());
+    let name = RecordName::Lock(run.key.clone());
     assert!(a.gets(&run).await);
     let (hold, token) = (run.hold, pawl_lock::FencingToken::MIN);
     a.mark(&run.key, Some(NewMark { hold, token, keep }))
@@ -358,7 +365,7 @@ async fn a_second_handover_after_a_restore_does_not_revive_the_first_grant() {
         b.acquire(&waiting).await.unwrap()
     };
     let ((), granted) = tokio::join!(a.store.world.restore(millis(200)), handover);
-    let Acquired::Granted(granted) = granted else {
+    let AcquireResponse::Granted(granted) = granted else {
         panic!("{granted:?}");
     };
 
@@ -368,5 +375,5 @@ async fn a_second_handover_after_a_restore_does_not_revive_the_first_grant() {
         token: granted.token,
         ..renewal_of(&waiting)
     };
-    assert_eq!(b.renew(&renewal).await.unwrap(), Renewed::NotOwner);
+    assert_eq!(b.renew(&renewal).await.unwrap(), RenewResponse::NotOwner);
 }

@@ -13,7 +13,7 @@ use std::{
 
 use parking_lot::Mutex;
 use pawl_kit::clock::Clock;
-use pawl_lock::{Instant as Boot, Key, record::Version};
+use pawl_lock::{Instant as Boot, Key, record::RecordVersion};
 use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
 use tokio::{
     sync::broadcast,
@@ -21,7 +21,7 @@ use tokio::{
     time::{Instant, sleep},
 };
 
-use crate::cas::store::{Name, Stored, Written};
+use crate::cas::store::{RecordName, StoredRecord, WriteResult};
 pub(super) use wire::Wire;
 
 mod wire;
@@ -115,7 +115,7 @@ pub(super) struct World {
     /// Whether a write lost the field of a newer version.
     pub(super) has_lost_field: AtomicBool,
     state: Mutex<State>,
-    changes: broadcast::Sender<Name>,
+    changes: broadcast::Sender<RecordName>,
     /// Messages under way: they arrive also when their sender has given up.
     messages: Mutex<JoinSet<()>>,
 }
@@ -128,7 +128,7 @@ struct State {
     deletions: u64,
     floor: u64,
     /// The value and the version of each record.
-    records: BTreeMap<Name, (Vec<u8>, u64)>,
+    records: BTreeMap<RecordName, (Vec<u8>, u64)>,
 }
 
 /// A process: its clocks, and whether it runs.
@@ -162,7 +162,7 @@ impl World {
         })
     }
 
-    fn get(&self, name: &Name) -> Option<Stored> {
+    fn get(&self, name: &RecordName) -> Option<StoredRecord> {
         let state = self.state.lock();
         let (value, version) = state.records.get(name)?.clone();
         let version = match self.versions {
@@ -171,9 +171,9 @@ impl World {
             }
             _ => version.to_string(),
         };
-        Some(Stored {
+        Some(StoredRecord {
             value,
-            version: Version(version.into()),
+            version: RecordVersion(version.into()),
             age: Duration::ZERO,
         })
     }
@@ -201,13 +201,13 @@ impl World {
         let mut state = self.state.lock();
         state
             .records
-            .retain(|name, _| !matches!(name, Name::Heartbeat(_)));
+            .retain(|name, _| !matches!(name, RecordName::Heartbeat(_)));
         state.deletions += 1;
     }
 
     /// The record of a key, for messages.
     pub(super) fn show(&self, key: &Key) -> String {
-        let stored = self.get(&Name::Lock(key.clone()));
+        let stored = self.get(&RecordName::Lock(key.clone()));
         stored.map_or_else(String::new, |stored| {
             String::from_utf8_lossy(&stored.value).into_owned()
         })
@@ -216,14 +216,14 @@ impl World {
     /// Writes or deletes a record if it has this version.
     fn apply(
         &self,
-        name: &Name,
+        name: &RecordName,
         value: Option<Vec<u8>>,
-        version: Option<&Version>,
+        version: Option<&RecordVersion>,
         floor: u64,
-    ) -> Written {
+    ) -> WriteResult {
         let current = self.get(name);
         let is_any = match self.flaw {
-            Flaw::WritesAnyVersion => matches!(name, Name::Lock(_)),
+            Flaw::WritesAnyVersion => matches!(name, RecordName::Lock(_)),
             Flaw::DeletesAnyVersion => value.is_none(),
             Flaw::StopsAnyVersion => value.as_ref().is_some_and(|value| {
                 String::from_utf8_lossy(value).contains(r#""isStopped":true"#)
@@ -235,9 +235,9 @@ impl World {
         state.bytes += value.as_ref().map_or(0, Vec::len);
         if !(is_same || is_any) || state.floor != floor {
             return if chance(50) {
-                Written::Found(current)
+                WriteResult::Found(current)
             } else {
-                Written::Changed
+                WriteResult::Changed
             };
         }
         if let (Some(old), Some(new), Flaw::None | Flaw::DropsFields) =
@@ -270,8 +270,8 @@ impl World {
         drop(state);
         let _ = self.changes.send(name.clone());
         let written = self.get(name);
-        let deleted = || Version("".into());
-        Written::Done(written.map_or_else(deleted, |stored| stored.version))
+        let deleted = || RecordVersion("".into());
+        WriteResult::Done(written.map_or_else(deleted, |stored| stored.version))
     }
 
     fn is_faulty(&self) -> bool {

@@ -5,7 +5,7 @@ use std::error::Error as _;
 use pawl_crds::conditions::reasons;
 use pawl_lock::{
     BackendError,
-    backend::{Category, Outcome},
+    backend::{CallOutcome, ErrorCategory},
 };
 use redis::RedisError;
 
@@ -47,5 +47,5 @@ pub(super) fn refused(error: BackendError, address: &str) -> BackendError {
     } else {
         return error;
     };
-    BackendError::new(Category::Config, Outcome::NotApplied, message).with_reason(reason)
+    BackendError::new(ErrorCategory::Config, CallOutcome::NotApplied, message).with_reason(reason)
 }

@@ -4,7 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use arc_swap::ArcSwap;
 use pawl_kit::tls::tls_reason_in;
-use pawl_lock::backend::{Category, Outcome};
+use pawl_lock::backend::{CallOutcome, ErrorCategory};
 use redis::{
     AsyncConnectionConfig, Cmd, ErrorKind, ProtocolVersion, PushInfo, PushKind,
     RedisConnectionInfo, RedisError, Value, aio::MultiplexedConnection,
@@ -24,7 +24,7 @@ use super::{
     live::{is_forbidden, read_info},
 };
 use crate::{
-    joint::Joint,
+    batcher::Batcher,
     redis::errors::{COMMANDS, Failure, unknown_command},
 };
 
@@ -95,8 +95,10 @@ async fn connect_by(
     }
     match greet(endpoint, subscription, protocol, left, stream).await {
         Err(Refused::Failure(failure))
-            if matches!(failure.category, Category::Connection | Category::Protocol)
-                && speaks_tls(address).await =>
+            if matches!(
+                failure.category,
+                ErrorCategory::Connection | ErrorCategory::Protocol
+            ) && speaks_tls(address).await =>
         {
             Err(Failure::tls(&endpoint.name(), "tls_expected").into())
         }
@@ -112,8 +114,8 @@ fn unreachable(endpoint: &Endpoint, error: &std::io::Error) -> Failure {
         None => error.to_string(),
     };
     Failure::new(
-        Category::Connection,
-        Outcome::NotApplied,
+        ErrorCategory::Connection,
+        CallOutcome::NotApplied,
         format!("the Redis server {name} cannot be reached: {reason}"),
     )
 }
@@ -295,7 +297,7 @@ where
         first_uptime: server.uptime,
         server: ArcSwap::from_pointee(server),
         can_hear,
-        waits: Joint::in_turns(usize::MAX),
+        waits: Batcher::in_turns(usize::MAX),
         _driver: running,
     })
 }

@@ -24,7 +24,7 @@ impl Sentinels {
                     );
                     for old in open.filter(|open| open.server_name != primary) {
                         tracing::info!(from = %old.server_name, to = %primary, "the Sentinels name another primary");
-                        old.leave();
+                        old.discard();
                     }
                 }
             }

@@ -8,7 +8,7 @@ use std::sync::{
 use pawl_kit::secrets::Fingerprint;
 use pawl_lock::{
     BackendError,
-    backend::{Category, Outcome},
+    backend::{CallOutcome, ErrorCategory},
 };
 use redis::Cmd;
 use tokio::time::timeout;
@@ -16,12 +16,12 @@ use tokio_util::sync::CancellationToken;
 
 use super::{Address, Connection, Endpoint, Notice, Sentinels, Socket, Subscription, dial::reach};
 use crate::{
-    connection::{link, link::Dial},
+    connection::{manager, manager::Dialer},
     redis::errors::Failure,
 };
 
 /// One server, and at most one connection to it.
-pub type Link = link::Link<Dialler>;
+pub type Link = manager::ConnectionManager<Dialler>;
 
 /// Makes connections within the endpoint's `connect_timeout`.
 pub struct Dialler {
@@ -47,7 +47,7 @@ impl Link {
     }
 }
 
-impl Dial for Dialler {
+impl Dialer for Dialler {
     type Connection = Socket;
 
     fn files(&self) -> Option<Fingerprint> {
@@ -66,7 +66,7 @@ impl Dial for Dialler {
         };
         let silent = |_| {
             let message = format!("the Redis server {} does not answer", endpoint.name());
-            BackendError::refused(Category::Connection, message)
+            BackendError::not_applied(ErrorCategory::Connection, message)
         };
         let dialled = timeout(endpoint.connect_timeout, dialled).await;
         let socket = dialled.map_err(silent)??;
@@ -99,8 +99,8 @@ async fn reach_primary(
     // During a failover a Sentinel can still name the old primary, which is a replica by then.
     if !connection.is_primary().await {
         return Err(Failure::new(
-            Category::Unavailable,
-            Outcome::NotApplied,
+            ErrorCategory::Unavailable,
+            CallOutcome::NotApplied,
             format!(
                 "the Sentinels name {} as the primary {}, and it is a replica: a failover is under way",
                 endpoint.name(),

@@ -9,9 +9,9 @@ use tokio::task::JoinSet;
 
 use super::{Invocation, ServerInfo};
 use crate::{
-    connection::link::Open,
-    joint,
-    joint::Joint,
+    batcher,
+    batcher::Batcher,
+    connection::manager::OpenConnection,
     redis::{
         errors::{Failure, unknown_command},
         reply::not_understood,
@@ -24,7 +24,7 @@ const WAIT_MILLIS: u32 = 50;
 /// An established connection, which may have ended since.
 ///
 /// A call whose future is dropped is still made. Its answer is read and discarded.
-pub type Connection = Open<Socket>;
+pub type Connection = OpenConnection<Socket>;
 
 /// The driver of a [`Connection`], and the properties of its server.
 pub struct Socket {
@@ -36,7 +36,7 @@ pub struct Socket {
     /// The server's uptime when the connection was made.
     pub(super) first_uptime: Duration,
     /// The calls of [`Connection::is_replicated`].
-    pub(super) waits: Joint<(), Result<bool, BackendError>>,
+    pub(super) waits: Batcher<(), Result<bool, BackendError>>,
     /// The task that reads and writes the socket.
     pub(super) _driver: JoinSet<()>,
 }
@@ -84,10 +84,10 @@ impl Connection {
     /// `WAIT` blocks the commands behind it. So there is one at a time, and calls that arrive meanwhile share the next one.
     pub async fn is_replicated(self: &Arc<Self>, replicas: u32) -> Result<bool, BackendError> {
         let connection = Arc::clone(self);
-        let answer = self.waits.ask((), move |calls| async move {
+        let answer = self.waits.submit((), move |calls| async move {
             match connection.wait(replicas).await {
                 Ok(is_replicated) => calls.iter().map(|()| Ok(is_replicated)).collect(),
-                Err(error) => joint::for_each(error, calls.len()),
+                Err(error) => batcher::for_each(error, calls.len()),
             }
         });
         answer.await.unwrap_or_else(|| Err(not_understood()))
@@ -121,7 +121,7 @@ impl Connection {
     /// new primary by now.
     fn fail(&self, error: RedisError) -> BackendError {
         if error.kind() == ErrorKind::Server(ServerErrorKind::ReadOnly) {
-            self.leave();
+            self.discard();
         }
         Failure::of_call(&error).with_source(error)
     }

@@ -20,7 +20,7 @@ use std::{
 
 use futures::{StreamExt as _, stream::FuturesUnordered};
 use pawl_crds::conditions::reasons;
-use pawl_lock::backend::{Category, Outcome};
+use pawl_lock::backend::{CallOutcome, ErrorCategory};
 use rand::RngExt as _;
 use redis::{Cmd, RedisError, Value};
 use tokio::{
@@ -108,8 +108,8 @@ impl Sentinels {
                 // A Sentinel that answers knows more than one that does not.
                 Err(other) => {
                     let is_better = failure.as_ref().is_none_or(|known: &Failure| {
-                        known.category == Category::Connection
-                            && other.category != Category::Connection
+                        known.category == ErrorCategory::Connection
+                            && other.category != ErrorCategory::Connection
                     });
                     if is_better {
                         failure = Some(other);
@@ -134,8 +134,8 @@ impl Sentinels {
 
     fn failure(&self, problem: &str) -> Failure {
         Failure::new(
-            Category::Connection,
-            Outcome::NotApplied,
+            ErrorCategory::Connection,
+            CallOutcome::NotApplied,
             format!("the primary {} cannot be found: {problem}", self.name),
         )
     }
@@ -151,15 +151,15 @@ impl Sentinels {
         };
         let answer = timeout(PATIENCE, asked).await.unwrap_or_else(|_| {
             Err(Failure::new(
-                Category::Connection,
-                Outcome::NotApplied,
+                ErrorCategory::Connection,
+                CallOutcome::NotApplied,
                 format!("the Sentinel {} does not answer", node.name()),
             ))
         })?;
         read(&answer).ok_or_else(|| {
             Failure::new(
-                Category::Protocol,
-                Outcome::NotApplied,
+                ErrorCategory::Protocol,
+                CallOutcome::NotApplied,
                 format!(
                     "the Sentinel {} gives an answer that is not understood",
                     node.name()
@@ -172,7 +172,7 @@ impl Sentinels {
     fn refused(&self, node: &Endpoint, error: &RedisError) -> Failure {
         let says = |part| error.detail().is_some_and(|detail| detail.contains(part));
         let config = |problem: String| {
-            Failure::new(Category::Config, Outcome::NotApplied, problem)
+            Failure::new(ErrorCategory::Config, CallOutcome::NotApplied, problem)
                 .with_reason(reasons::UNREACHABLE)
         };
         if says("No such master") {

@@ -5,8 +5,8 @@ use std::{borrow::Cow, error::Error as StdError, fmt, sync::Arc};
 /// A backend call that failed.
 #[derive(Clone, Debug)]
 pub struct BackendError {
-    category: Category,
-    outcome: Outcome,
+    category: ErrorCategory,
+    outcome: CallOutcome,
     reason: Option<&'static str>,
     message: Cow<'static, str>,
     source: Option<Arc<dyn StdError + Send + Sync>>,
@@ -14,7 +14,7 @@ pub struct BackendError {
 
 /// The kind of failure. It is a metric label, and the problem `code` follows from it.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
-pub enum Category {
+pub enum ErrorCategory {
     /// No answer before the timeout.
     Timeout,
     /// No connection, or it broke.
@@ -36,7 +36,7 @@ pub enum Category {
 
 /// Whether a failed call may have taken effect.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
-pub enum Outcome {
+pub enum CallOutcome {
     /// It did not, and cannot later.
     NotApplied,
     /// It may have, or may still do so later.
@@ -45,7 +45,7 @@ pub enum Outcome {
 
 /// Whether a retry can help.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
-pub enum Retry {
+pub enum RetryAdvice {
     /// Yes, after a backoff.
     Backoff,
     /// Only after a change of the configuration or the server: ask again rarely.
@@ -55,8 +55,8 @@ pub enum Retry {
 impl BackendError {
     /// A failure. The message is shown to callers and operators. It names the server and the remedy, never a secret.
     pub fn new(
-        category: Category,
-        outcome: Outcome,
+        category: ErrorCategory,
+        outcome: CallOutcome,
         message: impl Into<Cow<'static, str>>,
     ) -> Self {
         Self {
@@ -69,15 +69,15 @@ impl BackendError {
     }
 
     /// A failure of a call that had no effect, and cannot have one later.
-    pub fn refused(category: Category, message: impl Into<Cow<'static, str>>) -> Self {
-        Self::new(category, Outcome::NotApplied, message)
+    pub fn not_applied(category: ErrorCategory, message: impl Into<Cow<'static, str>>) -> Self {
+        Self::new(category, CallOutcome::NotApplied, message)
     }
 
     /// A failure without an answer: the outcome is unknown.
     pub fn timeout() -> Self {
         Self::new(
-            Category::Timeout,
-            Outcome::Unknown,
+            ErrorCategory::Timeout,
+            CallOutcome::Unknown,
             "the backend did not answer in time",
         )
     }
@@ -98,7 +98,7 @@ impl BackendError {
 
     /// The same with another outcome, where an earlier try of the same call may have had its effect.
     #[must_use]
-    pub const fn with_outcome(mut self, outcome: Outcome) -> Self {
+    pub const fn with_outcome(mut self, outcome: CallOutcome) -> Self {
         self.outcome = outcome;
         self
     }
@@ -109,24 +109,26 @@ impl BackendError {
     }
 
     /// The kind of failure.
-    pub const fn category(&self) -> Category {
+    pub const fn category(&self) -> ErrorCategory {
         self.category
     }
 
     /// Whether the call may have taken effect.
-    pub const fn outcome(&self) -> Outcome {
+    pub const fn outcome(&self) -> CallOutcome {
         self.outcome
     }
 
     /// Whether a retry can help.
-    pub const fn retry(&self) -> Retry {
+    pub const fn retry(&self) -> RetryAdvice {
         match self.category {
-            Category::Config | Category::Tls | Category::Unsafe => Retry::Rarely,
-            Category::Timeout
-            | Category::Connection
-            | Category::Unavailable
-            | Category::Full
-            | Category::Protocol => Retry::Backoff,
+            ErrorCategory::Config | ErrorCategory::Tls | ErrorCategory::Unsafe => {
+                RetryAdvice::Rarely
+            }
+            ErrorCategory::Timeout
+            | ErrorCategory::Connection
+            | ErrorCategory::Unavailable
+            | ErrorCategory::Full
+            | ErrorCategory::Protocol => RetryAdvice::Backoff,
         }
     }
 }
@@ -144,7 +146,7 @@ impl StdError for BackendError {
     }
 }
 
-impl Category {
+impl ErrorCategory {
     /// All categories, for label sets and documents.
     pub const ALL: [Self; 8] = [
         Self::Timeout,

@@ -10,12 +10,12 @@ fn token(number: u64) -> BackendToken {
     BackendToken::try_new(number).unwrap()
 }
 
-fn verdict(nodes: usize, votes: &[Vote]) -> Verdict {
+fn verdict(nodes: usize, votes: &[Vote]) -> VoteResult {
     let mut ballot = Ballot::new(quorum(nodes));
     for vote in votes {
         ballot.count(*vote);
     }
-    ballot.verdict()
+    ballot.result()
 }
 
 #[test]
@@ -31,21 +31,24 @@ fn a_verdict_is_final_as_early_as_possible() {
     use Vote::{Granted, Refused, Silent};
     let (low, high) = (Granted(token(7)), Granted(token(9)));
     for (votes, expected) in [
-        (&[][..], Verdict::Open),
-        (&[low, low], Verdict::Open),
-        (&[low, low, low], Verdict::Granted(token(7))),
-        (&[low, Silent, low, Silent, low], Verdict::Granted(token(7))),
-        (&[low, high, low], Verdict::Raise(token(9))),
-        (&[high, low, low, low], Verdict::Granted(token(7))),
-        (&[Refused, Refused], Verdict::Open),
-        (&[Refused, Refused, Refused], Verdict::Busy),
-        (&[low, Refused, Refused, Silent], Verdict::Busy),
-        (&[low, low, Refused, Refused, Silent], Verdict::Busy),
-        (&[Refused, Silent, Silent], Verdict::Open),
-        (&[Refused, Silent, Silent, low], Verdict::Open),
-        (&[Silent, Silent], Verdict::Open),
-        (&[Silent, Silent, Silent], Verdict::Unreachable),
-        (&[low, Silent, Silent, Silent], Verdict::Unreachable),
+        (&[][..], VoteResult::Undecided),
+        (&[low, low], VoteResult::Undecided),
+        (&[low, low, low], VoteResult::Granted(token(7))),
+        (
+            &[low, Silent, low, Silent, low],
+            VoteResult::Granted(token(7)),
+        ),
+        (&[low, high, low], VoteResult::Raise(token(9))),
+        (&[high, low, low, low], VoteResult::Granted(token(7))),
+        (&[Refused, Refused], VoteResult::Undecided),
+        (&[Refused, Refused, Refused], VoteResult::Busy),
+        (&[low, Refused, Refused, Silent], VoteResult::Busy),
+        (&[low, low, Refused, Refused, Silent], VoteResult::Busy),
+        (&[Refused, Silent, Silent], VoteResult::Undecided),
+        (&[Refused, Silent, Silent, low], VoteResult::Undecided),
+        (&[Silent, Silent], VoteResult::Undecided),
+        (&[Silent, Silent, Silent], VoteResult::Unreachable),
+        (&[low, Silent, Silent, Silent], VoteResult::Unreachable),
     ] {
         assert_eq!(verdict(5, votes), expected, "{votes:?}");
     }
@@ -60,7 +63,7 @@ fn a_proposal_from_a_wrong_clock_is_limited() {
         (u64::MAX, 1_000_000 + minute),
         (0, 1_000_000 - minute),
     ] {
-        assert_eq!(bounded(proposed, 1_000_000), taken);
+        assert_eq!(clamp_proposal(proposed, 1_000_000), taken);
     }
 }
 
@@ -84,9 +87,9 @@ fn the_retry_hint_waits_for_enough_nodes_to_be_free() {
 #[test]
 fn a_restarted_node_counts_once_its_lost_holds_have_expired() {
     let ttl = Ttl::try_new(Duration::from_secs(5)).unwrap();
-    assert!(!counts(Duration::ZERO, ttl));
-    assert!(!counts(Duration::from_secs(6), ttl));
-    assert!(counts(Duration::from_millis(6_001), ttl));
+    assert!(!is_eligible(Duration::ZERO, ttl));
+    assert!(!is_eligible(Duration::from_secs(6), ttl));
+    assert!(is_eligible(Duration::from_millis(6_001), ttl));
 }
 
 #[test]
@@ -94,8 +97,8 @@ fn a_grant_is_not_valid_at_its_deadline() {
     let ttl = Ttl::try_new(Duration::from_secs(1)).unwrap();
     let start = Instant::from_nanos(5);
     let after = |millis| start.saturating_add(Duration::from_millis(millis));
-    assert!(is_worth(start, after(987), ttl));
-    assert!(!is_worth(start, after(988), ttl));
+    assert!(is_still_valid(start, after(987), ttl));
+    assert!(!is_still_valid(start, after(988), ttl));
 }
 
 fn a_vote() -> impl Strategy<Value = Vote> {
@@ -113,19 +116,19 @@ proptest! {
     #[test]
     fn verdicts_are_final(nodes in select(vec![3, 5, 7, 15]), votes in vec(a_vote(), 15)) {
         let mut ballot = Ballot::new(quorum(nodes));
-        let mut last = Verdict::Open;
+        let mut last = VoteResult::Undecided;
         for vote in &votes[..nodes] {
             ballot.count(*vote);
-            let now = ballot.verdict();
+            let now = ballot.result();
             match last {
-                Verdict::Open => {}
+                VoteResult::Undecided => {}
                 // Later answers can only turn a disagreement into an agreement.
-                Verdict::Raise(_) => prop_assert!(matches!(now, Verdict::Raise(_) | Verdict::Granted(_))),
+                VoteResult::Raise(_) => prop_assert!(matches!(now, VoteResult::Raise(_) | VoteResult::Granted(_))),
                 _ => prop_assert_eq!(now, last),
             }
             last = now;
         }
-        prop_assert_ne!(last, Verdict::Open);
+        prop_assert_ne!(last, VoteResult::Undecided);
     }
 
     /// Attempts reach the nodes in any order, with any proposals. Each gets a majority's number, if it gets one at all.

@@ -6,7 +6,7 @@
 //! transaction on two records. `core/lock/tests/model_heartbeat.rs` checks all orders of these messages.
 //!
 //! A missing heartbeat record proves nothing about time: it may have been deleted right after a
-//! beat. Whoever misses it writes a [placeholder](Heartbeats::placeholder), which must then stay silent
+//! beat. Whoever misses it writes a [placeholder](HeartbeatTable::placeholder), which must then stay silent
 //! for the ttl like any other heartbeat. The owner's next beat fails, and it moves its holds to a
 //! new heartbeat.
 
@@ -14,7 +14,7 @@ use std::{collections::HashMap, time::Duration};
 
 use serde::{Deserialize, Serialize};
 
-use super::{FORMAT, Form, Version, form};
+use super::{FORMAT, RecordCodec, RecordVersion, codec};
 use crate::Instant;
 
 /// The random number of a heartbeat, below 2^53. It is never used again.
@@ -25,7 +25,7 @@ const MEMORY: Duration = Duration::from_hours(2);
 
 /// A claim's reference to the heartbeat of its process.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct Anchor {
+pub struct HeartbeatRef {
     /// The heartbeat.
     pub id: HeartbeatId,
     /// How many beats its process had sent when it wrote the claim.
@@ -35,12 +35,12 @@ pub struct Anchor {
 /// The record of a heartbeat.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Beat {
+pub struct HeartbeatRecord {
     format: u32,
     /// The number of this beat, from 1. A placeholder has 0.
     beats: u64,
     /// The ttl of the holds that it extends.
-    #[serde(rename = "ttlMs", with = "form::millis")]
+    #[serde(rename = "ttlMs", with = "codec::millis")]
     ttl: Duration,
     /// Whether it never beats again.
     is_stopped: bool,
@@ -52,18 +52,18 @@ pub struct Beat {
 
 /// A write of a heartbeat's record.
 #[derive(Debug)]
-pub struct Write {
+pub struct HeartbeatWrite {
     /// The heartbeat.
     pub id: HeartbeatId,
     /// The record.
-    pub beat: Beat,
+    pub beat: HeartbeatRecord,
     /// The version that the server must still have; `None` if it must have none.
-    pub version: Option<Version>,
+    pub version: Option<RecordVersion>,
 }
 
 /// A heartbeat as it was last seen.
 #[derive(Clone, Copy, Debug)]
-pub enum Sighting {
+pub enum HeartbeatState {
     /// Nothing.
     Unknown,
     /// It belongs to this process.
@@ -73,7 +73,7 @@ pub enum Sighting {
         until: Instant,
     },
     /// It belongs to another process, and may beat again.
-    Beats {
+    Beating {
         /// When this process first saw the last beat.
         since: Instant,
         /// How long a beat extends holds.
@@ -92,15 +92,15 @@ pub enum Sighting {
 
 /// The heartbeats that a process knows: its own and those of others.
 #[derive(Default, Debug)]
-pub struct Heartbeats {
+pub struct HeartbeatTable {
     others: HashMap<HeartbeatId, Other>,
     own: Vec<OwnHeartbeat>,
 }
 
 #[derive(Debug)]
 struct Other {
-    beat: Beat,
-    version: Version,
+    beat: HeartbeatRecord,
+    version: RecordVersion,
     /// When this process first saw this beat.
     since: Instant,
     looked: Instant,
@@ -114,31 +114,33 @@ struct OwnHeartbeat {
     sent: u64,
     answered: u64,
     /// `None` before the first answer.
-    version: Option<Version>,
+    version: Option<RecordVersion>,
     /// When the last beat that was answered was sent.
     since: Option<Instant>,
     /// When it was given up. It never beats again, because holds that were lost with it must stay lost.
     retired: Option<Instant>,
 }
 
-impl Form for Beat {}
+impl RecordCodec for HeartbeatRecord {}
 
-impl Heartbeats {
+impl HeartbeatTable {
     /// The state of a heartbeat, as it was last seen.
-    pub fn state(&self, id: HeartbeatId) -> Sighting {
+    pub fn state(&self, id: HeartbeatId) -> HeartbeatState {
         if let Some(own) = self.own.iter().find(|own| own.id == id) {
             return own
                 .until()
-                .map_or(Sighting::Unknown, |until| Sighting::Own { until });
+                .map_or(HeartbeatState::Unknown, |until| HeartbeatState::Own {
+                    until,
+                });
         }
         match self.others.get(&id) {
-            None => Sighting::Unknown,
-            Some(Other { beat, since, .. }) if beat.is_stopped => Sighting::Stopped {
+            None => HeartbeatState::Unknown,
+            Some(Other { beat, since, .. }) if beat.is_stopped => HeartbeatState::Stopped {
                 beats: beat.beats,
                 ttl: beat.ttl,
                 at: *since,
             },
-            Some(Other { beat, since, .. }) => Sighting::Beats {
+            Some(Other { beat, since, .. }) => HeartbeatState::Beating {
                 since: *since,
                 ttl: beat.ttl,
             },
@@ -165,8 +167,8 @@ impl Heartbeats {
     pub fn saw(
         &mut self,
         id: HeartbeatId,
-        beat: Beat,
-        version: Version,
+        beat: HeartbeatRecord,
+        version: RecordVersion,
         at: Instant,
         now: Instant,
     ) {
@@ -184,22 +186,22 @@ impl Heartbeats {
     }
 
     /// The write that stops the heartbeat of a silent process; `None` if it was never seen.
-    pub fn stop(&self, id: HeartbeatId, wall: i64, random: u64) -> Option<Write> {
+    pub fn stop(&self, id: HeartbeatId, wall: i64, random: u64) -> Option<HeartbeatWrite> {
         let known = self.others.get(&id)?;
-        let beat = Beat {
+        let beat = HeartbeatRecord {
             is_stopped: true,
             written_ms: wall,
             salt: random,
             ..known.beat
         };
         let version = Some(known.version.clone());
-        Some(Write { id, beat, version })
+        Some(HeartbeatWrite { id, beat, version })
     }
 
     /// The write that replaces a missing heartbeat of holds with this ttl. It succeeds only if the
     /// record is really missing, which a read from a lagging replica cannot prove.
-    pub fn placeholder(id: HeartbeatId, ttl: Duration, wall: i64, random: u64) -> Write {
-        let beat = Beat {
+    pub fn placeholder(id: HeartbeatId, ttl: Duration, wall: i64, random: u64) -> HeartbeatWrite {
+        let beat = HeartbeatRecord {
             format: FORMAT,
             beats: 0,
             ttl,
@@ -207,7 +209,7 @@ impl Heartbeats {
             written_ms: wall,
             salt: random,
         };
-        Write {
+        HeartbeatWrite {
             id,
             beat,
             version: None,
@@ -216,7 +218,7 @@ impl Heartbeats {
 
     /// The reference to attach to a hold with this ttl; `None` unless a heartbeat of this process
     /// extends such holds at `now`.
-    pub(super) fn anchor(&self, ttl: Duration, now: Instant) -> Option<Anchor> {
+    pub(super) fn anchor(&self, ttl: Duration, now: Instant) -> Option<HeartbeatRef> {
         let own = self.own.iter().find(|own| own.is_of(ttl))?;
         own.is_beating(now).then(|| own.anchor())
     }
@@ -226,7 +228,7 @@ impl Heartbeats {
     ///
     /// A heartbeat that is merely late keeps its claims. Otherwise a delayed write could detach a
     /// claim while renewals rely on the heartbeat.
-    pub fn again(&self, anchor: Anchor, ttl: Duration) -> Option<Anchor> {
+    pub fn again(&self, anchor: HeartbeatRef, ttl: Duration) -> Option<HeartbeatRef> {
         let own = self.own.iter().find(|own| own.id == anchor.id)?;
         own.is_of(ttl).then(|| own.anchor())
     }
@@ -244,7 +246,13 @@ impl Heartbeats {
 
     /// The next beat for holds with this ttl. `None` if the last one was too long ago: the holds that the heartbeat extended may be
     /// lost, and must be written one by one. The next call begins a new heartbeat.
-    pub fn beat(&mut self, ttl: Duration, now: Instant, wall: i64, random: u64) -> Option<Write> {
+    pub fn beat(
+        &mut self,
+        ttl: Duration,
+        now: Instant,
+        wall: i64,
+        random: u64,
+    ) -> Option<HeartbeatWrite> {
         let is_known = |own: &OwnHeartbeat| own.is_of(ttl);
         let index = self.own.iter().position(is_known).unwrap_or_else(|| {
             // Callers choose their ttls, and may never use one again.
@@ -271,7 +279,7 @@ impl Heartbeats {
         }
         // Counted before it is sent, because it may arrive before a claim that is written now.
         own.sent += 1;
-        let beat = Beat {
+        let beat = HeartbeatRecord {
             format: FORMAT,
             beats: own.sent,
             ttl,
@@ -279,7 +287,7 @@ impl Heartbeats {
             written_ms: wall,
             salt: random,
         };
-        Some(Write {
+        Some(HeartbeatWrite {
             id: own.id,
             beat,
             version: own.version.clone(),
@@ -287,7 +295,7 @@ impl Heartbeats {
     }
 
     /// Notes that a beat took effect, which was sent at `sent`.
-    pub fn beaten(&mut self, write: &Write, version: Version, sent: Instant) {
+    pub fn beaten(&mut self, write: &HeartbeatWrite, version: RecordVersion, sent: Instant) {
         if let Some(own) = self.own.iter_mut().find(|own| own.id == write.id) {
             own.answered = write.beat.beats;
             (own.version, own.since) = (Some(version), Some(sent));
@@ -299,8 +307,8 @@ impl Heartbeats {
     /// beat that it had answered.
     pub fn was_refused(
         &mut self,
-        write: &Write,
-        found: Option<(Beat, Version)>,
+        write: &HeartbeatWrite,
+        found: Option<(HeartbeatRecord, RecordVersion)>,
         now: Instant,
     ) -> bool {
         let Some(index) = self.own.iter().position(|own| own.id == write.id) else {
@@ -331,8 +339,8 @@ impl OwnHeartbeat {
         self.retired.is_none() && self.until() > Some(now)
     }
 
-    const fn anchor(&self) -> Anchor {
-        Anchor {
+    const fn anchor(&self) -> HeartbeatRef {
+        HeartbeatRef {
             id: self.id,
             beats: self.sent,
         }

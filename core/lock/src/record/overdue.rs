@@ -4,11 +4,15 @@
 
 use std::time::Duration;
 
-use super::{Claim, Record, View};
-use crate::backend::Attempt;
+use super::{Claim, LockRecord, UpdateContext};
+use crate::backend::AcquireRequest;
 
 /// Whether each conflicting claim has shown no sign of life for its time and the lock delay.
-pub(super) fn is_overdue(record: &Record, view: View<'_>, request: &Attempt) -> bool {
+pub(super) fn is_overdue(
+    record: &LockRecord,
+    view: UpdateContext<'_>,
+    request: &AcquireRequest,
+) -> bool {
     let conflicts =
         |claim: &&Claim| claim.id != request.hold && !request.mode.is_compatible(claim.mode);
     record.claims.iter().filter(conflicts).all(|claim| {
@@ -23,6 +27,6 @@ pub(super) fn is_overdue(record: &Record, view: View<'_>, request: &Attempt) -> 
             .wall
             .saturating_sub(claim.since_ms.max(beat_ms.unwrap_or(0)));
         let silent = Duration::from_millis(u64::try_from(silent_ms).unwrap_or(0));
-        silent > claim.lasts().saturating_add(request.lock_delay)
+        silent > claim.lifetime().saturating_add(request.lock_delay)
     })
 }

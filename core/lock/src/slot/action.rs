@@ -4,20 +4,20 @@ use std::{sync::Arc, time::Duration};
 
 use super::event::{CallId, RenewId, WaiterId};
 use crate::{
-    backend::{AbandonRequest, Attempt, BackendError, Holder, ReleaseRequest, RenewRequest},
-    lease::{Grant, LeaseRef, LossReason},
+    backend::{AbandonRequest, AcquireRequest, BackendError, Holder, ReleaseRequest, RenewRequest},
+    lease::{LeaseGrant, LeaseRef, LossReason},
     time::Deadline,
 };
 
 /// An action for the driver of a slot. Actions are carried out in the order in which they are appended.
 #[derive(Debug)]
-pub enum Action {
+pub enum SlotAction {
     /// Call the backend and pass the [`super::CallAnswer`] to the slot. At most one call of a slot is in flight.
     Call {
         /// The id to answer with.
         id: CallId,
         /// The call.
-        call: Call,
+        call: BackendCall,
         /// The time after which its outcome is [`BackendError::timeout`].
         timeout: Duration,
     },
@@ -26,24 +26,24 @@ pub enum Action {
         /// The waiter.
         waiter: WaiterId,
         /// Its lease.
-        grant: Grant,
+        grant: LeaseGrant,
     },
     /// A waiter gets no lease and leaves the queue.
     Refuse {
         /// The waiter.
         waiter: WaiterId,
         /// The reason.
-        refusal: Refusal,
+        refusal: AcquireRefusal,
     },
     /// Answers an [`super::Event::Renew`].
-    RenewAnswer {
+    RenewFinished {
         /// The id of the renewal.
         id: RenewId,
         /// The new deadline, or the reason for the refusal.
         result: Result<Deadline, RenewRefusal>,
     },
     /// A lease changed, which its streams report.
-    Lease {
+    LeaseChanged {
         /// The lease.
         lease: LeaseRef,
         /// The change.
@@ -53,11 +53,11 @@ pub enum Action {
     Confirmed {
         /// The lease.
         lease: LeaseRef,
-        /// Its answer. Another follows only after [`Confirmation::Unknown`].
-        answer: Confirmation,
+        /// Its answer. Another follows only after [`ReleaseConfirmation::Unknown`].
+        result: ReleaseConfirmation,
     },
-    /// A hold that was kept without a lease is needed. The driver counts that in a [`super::Retention`].
-    Kept {
+    /// A hold that was kept without a lease is needed. The driver counts that in a [`super::RetentionStats`].
+    RetentionEnded {
         /// True if it serves another lease, false if it is wanted elsewhere.
         is_reused: bool,
     },
@@ -65,7 +65,7 @@ pub enum Action {
 
 /// The backend's answer about a released lease.
 #[derive(Clone, Debug)]
-pub enum Confirmation {
+pub enum ReleaseConfirmation {
     /// The hold was there until the release, and is released or serves other leases.
     Released,
     /// The hold was gone before, or it expired before the backend answered.
@@ -76,9 +76,9 @@ pub enum Confirmation {
 
 /// A backend call.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Call {
+pub enum BackendCall {
     /// [`crate::Backend::acquire`].
-    Acquire(Attempt),
+    Acquire(AcquireRequest),
     /// [`crate::Backend::renew`].
     Renew(RenewRequest),
     /// [`crate::Backend::release`].
@@ -89,7 +89,7 @@ pub enum Call {
 
 /// Why a waiter got no lease.
 #[derive(Clone, Debug)]
-pub enum Refusal {
+pub enum AcquireRefusal {
     /// The key is held, and the time to wait has passed.
     Held {
         /// The holder, if known.

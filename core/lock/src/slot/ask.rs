@@ -4,30 +4,36 @@ use std::{sync::Arc, time::Duration};
 
 use super::{
     Slot,
-    action::{Action, Call, LeaseChange, RenewRefusal},
+    action::{BackendCall, LeaseChange, RenewRefusal, SlotAction},
     confirm::Progress,
-    event::{CallAnswer, CallId},
+    event::{CallId, CallResponse},
     jitter::ABANDON,
     phase::{AttemptState, HAND_OVER, Hold, IDLE_LOOK, LOOK, MAX_IDLE_LOOK, Phase, Remote},
 };
 use crate::{
     backend::{
-        AbandonRequest, Abandoned, Acquired, Attempt, BackendError, Busy, Granted, Outcome, Place,
-        Released, Renewed, Retry,
+        AbandonRequest, AbandonResponse, AcquireRequest, AcquireResponse, BackendError, BusyInfo,
+        CallOutcome, HoldGrant, QueueEntry, ReleaseResponse, RenewResponse, RetryAdvice,
     },
-    lease::{LossReason, Mode, Order},
+    lease::{LockMode, LossReason, QueueOrder},
     time::{Instant, Ttl},
 };
 
 impl Slot {
     /// Starts a call at `now`, which is the instant that a granted deadline counts from.
-    pub(super) fn start(&mut self, now: Instant, call: Call, ttl: Ttl, actions: &mut Vec<Action>) {
+    pub(super) fn start(
+        &mut self,
+        now: Instant,
+        call: BackendCall,
+        ttl: Ttl,
+        actions: &mut Vec<SlotAction>,
+    ) {
         debug_assert!(self.call.is_none(), "one call at a time");
         self.calls_made += 1;
         let id = CallId(self.calls_made);
         self.call = Some((id, now));
         let timeout = self.terms.call_timeout.min(ttl.as_duration() / 2);
-        actions.push(Action::Call { id, call, timeout });
+        actions.push(SlotAction::Call { id, call, timeout });
     }
 
     /// Creates an attempt for the first waiter.
@@ -35,7 +41,7 @@ impl Slot {
         &mut self,
         now: Instant,
         is_yielding: bool,
-    ) -> Option<(AttemptState, Attempt)> {
+    ) -> Option<(AttemptState, AcquireRequest)> {
         if self.draining.is_some() {
             return None;
         }
@@ -49,13 +55,15 @@ impl Slot {
             owner: first.owner.clone(),
             arrived: placed.arrived,
             order: if is_yielding {
-                Order::Fifo
+                QueueOrder::Fifo
             } else {
                 self.terms.order
             },
             is_placed: placed.can_wait(now),
-            may_idle: first.mode == Mode::Exclusive && self.may_retain && self.remembers_use(now),
-            keep: self.terms.poll * 3,
+            may_idle: first.mode == LockMode::Exclusive
+                && self.may_retain
+                && self.remembers_use(now),
+            keep: self.terms.poll_interval * 3,
             called: now,
             request: 0,
             first_called: now,
@@ -67,33 +75,33 @@ impl Slot {
         Some((attempt, request))
     }
 
-    fn request(&mut self, now: Instant, attempt: &AttemptState) -> Attempt {
+    fn request(&mut self, now: Instant, attempt: &AttemptState) -> AcquireRequest {
         self.asked_at = now;
-        let place = Place {
+        let place = QueueEntry {
             age: now.saturating_since(attempt.arrived),
-            keep: attempt.keep,
-            request: attempt.request,
+            ttl: attempt.keep,
+            sequence: attempt.request,
         };
-        Attempt {
+        AcquireRequest {
             key: self.key.clone(),
             hold: attempt.id,
             mode: attempt.mode,
             ttl: attempt.ttl,
             order: attempt.order,
-            place: attempt.is_placed.then_some(place),
+            queue_entry: attempt.is_placed.then_some(place),
             lock_delay: self.terms.lock_delay,
             owner: attempt.owner.clone(),
             may_idle: attempt.may_idle,
         }
     }
 
-    pub(super) fn ask_first(&mut self, now: Instant, actions: &mut Vec<Action>) {
+    pub(super) fn ask_first(&mut self, now: Instant, actions: &mut Vec<SlotAction>) {
         if let Some((attempt, request)) = self.next_attempt(now, false) {
             let ttl = attempt.ttl;
             self.phase = Phase::Asking(attempt);
             self.remote = None;
             self.turn = false;
-            self.start(now, Call::Acquire(request), ttl, actions);
+            self.start(now, BackendCall::Acquire(request), ttl, actions);
         }
     }
 
@@ -102,7 +110,7 @@ impl Slot {
         &mut self,
         now: Instant,
         mut attempt: AttemptState,
-        actions: &mut Vec<Action>,
+        actions: &mut Vec<SlotAction>,
     ) {
         if let (Some(first), Some(placed)) = (self.queue.front(), self.placed_waiter(now)) {
             attempt.arrived = placed.arrived;
@@ -118,10 +126,10 @@ impl Slot {
         let (request, ttl) = (self.request(now, &attempt), attempt.ttl);
         self.phase = Phase::Asking(attempt);
         self.turn = false;
-        self.start(now, Call::Acquire(request), ttl, actions);
+        self.start(now, BackendCall::Acquire(request), ttl, actions);
     }
 
-    pub(super) fn ask_abandon(&mut self, now: Instant, actions: &mut Vec<Action>) {
+    pub(super) fn ask_abandon(&mut self, now: Instant, actions: &mut Vec<SlotAction>) {
         let Phase::Abandoning { attempt, .. } = &self.phase else {
             return;
         };
@@ -132,7 +140,7 @@ impl Slot {
             ttl: attempt.ttl,
         };
         let ttl = attempt.ttl;
-        self.start(now, Call::Abandon(request), ttl, actions);
+        self.start(now, BackendCall::Abandon(request), ttl, actions);
     }
 
     /// Processes the answer of a call. If the call tried to acquire the key, returns when it began, because its answer
@@ -141,27 +149,27 @@ impl Slot {
         &mut self,
         now: Instant,
         call: CallId,
-        answer: CallAnswer,
-        actions: &mut Vec<Action>,
+        answer: CallResponse,
+        actions: &mut Vec<SlotAction>,
     ) -> Option<Instant> {
         let (_, called) = self.call.take_if(|(id, _)| *id == call)?;
         let has_asked = match &answer {
-            CallAnswer::Acquire(_) => true,
-            CallAnswer::Release(released) => {
-                matches!(released, Ok(Released { next: Some(_), .. }))
+            CallResponse::Acquire(_) => true,
+            CallResponse::Release(released) => {
+                matches!(released, Ok(ReleaseResponse { next: Some(_), .. }))
             }
-            CallAnswer::Renew(_) | CallAnswer::Abandon(_) => false,
+            CallResponse::Renew(_) | CallResponse::Abandon(_) => false,
         };
         let phase = std::mem::replace(&mut self.phase, Phase::Free { retry_at: None });
         // An answer that the phase no longer expects changes nothing: the hold ended while the call was in flight.
         self.phase = match (phase, answer) {
-            (Phase::Asking(attempt), CallAnswer::Acquire(result)) => {
+            (Phase::Asking(attempt), CallResponse::Acquire(result)) => {
                 self.acquired(now, attempt, result)
             }
-            (Phase::Holding(hold), CallAnswer::Renew(result)) => {
+            (Phase::Holding(hold), CallResponse::Renew(result)) => {
                 self.renewed(now, hold, called, result, actions)
             }
-            (Phase::Releasing { hold, next }, CallAnswer::Release(result)) => {
+            (Phase::Releasing { hold, next }, CallResponse::Release(result)) => {
                 self.released(now, hold, next, result)
             }
             (
@@ -172,9 +180,9 @@ impl Slot {
                     failures,
                     then,
                 },
-                CallAnswer::Abandon(result),
+                CallResponse::Abandon(result),
             ) => match result {
-                Ok(Abandoned::Settled) => {
+                Ok(AbandonResponse::Settled) => {
                     self.last_error = None;
                     Self::go_on(now, then)
                 }
@@ -225,17 +233,17 @@ impl Slot {
         &mut self,
         now: Instant,
         attempt: AttemptState,
-        result: Result<Acquired, BackendError>,
+        result: Result<AcquireResponse, BackendError>,
     ) -> Phase {
         match result {
-            Ok(Acquired::Granted(granted)) => {
+            Ok(AcquireResponse::Granted(granted)) => {
                 self.last_error = None;
                 self.last_busy = None;
                 let mut hold = Hold::new(now, attempt, granted);
                 // A larger token was that of another sidecar, which would probably have to ask for a kept hold.
                 hold.attempt.may_idle &= granted.previous <= self.last_token;
                 self.failures = 0;
-                if hold.deadline.is_over(now) {
+                if hold.deadline.has_passed(now) {
                     // The answer arrived after the deadline, so the hold must not be used.
                     return hold.attempt.abandoned(now, None);
                 }
@@ -245,7 +253,7 @@ impl Slot {
                 self.note_wanted(now, &hold.attempt, granted);
                 Phase::Holding(hold)
             }
-            Ok(Acquired::Busy(busy)) => {
+            Ok(AcquireResponse::Busy(busy)) => {
                 self.last_error = None;
                 self.busy(now, attempt, busy)
             }
@@ -258,7 +266,7 @@ impl Slot {
         lost.is_some_and(|lost| hold.session != 0 && hold.session <= lost)
     }
 
-    fn note_wanted(&mut self, now: Instant, attempt: &AttemptState, granted: Granted) {
+    fn note_wanted(&mut self, now: Instant, attempt: &AttemptState, granted: HoldGrant) {
         let called = attempt.called;
         self.remote = match granted.wanted {
             Some(wanted) => {
@@ -271,7 +279,7 @@ impl Slot {
         };
     }
 
-    fn busy(&mut self, now: Instant, mut attempt: AttemptState, busy: Busy) -> Phase {
+    fn busy(&mut self, now: Instant, mut attempt: AttemptState, busy: BusyInfo) -> Phase {
         self.failures = 0;
         // Another sidecar uses the key, so the next hold is not kept.
         (self.used_at, attempt.may_idle) = (None, false);
@@ -287,13 +295,13 @@ impl Slot {
         let ahead = busy.ahead;
         let failures = attempt.failures.saturating_add(1);
         let wait = match self.terms.order {
-            Order::Fifo => self.jitter.spread(self.terms.poll),
+            QueueOrder::Fifo => self.jitter.spread(self.terms.poll_interval),
             // Without a queue the next request gets the key, so sidecars spread their retries, further with each
             // failure.
-            Order::Any => self
+            QueueOrder::Any => self
                 .jitter
                 .delay(self.terms.retry, failures)
-                .min(self.terms.poll),
+                .min(self.terms.poll_interval),
         };
         let ask_at = now.saturating_add(
             busy.retry_in
@@ -331,9 +339,9 @@ impl Slot {
         let (outcome, retry) = (error.outcome(), error.retry());
         self.last_error = Some(Arc::new(error));
         self.look = Duration::ZERO;
-        self.is_hopeless = retry == Retry::Rarely;
+        self.is_permanent_error = retry == RetryAdvice::Rarely;
         attempt.failures = attempt.failures.saturating_add(1);
-        attempt.has_unanswered_acquire |= outcome == Outcome::Unknown;
+        attempt.has_unanswered_acquire |= outcome == CallOutcome::Unknown;
         self.failures = self.failures.saturating_add(1);
         let retry_at = now.saturating_add(self.jitter.delay(self.terms.retry, self.failures));
         let had_effect = attempt.has_unanswered_acquire || attempt.request > 0;
@@ -357,11 +365,11 @@ impl Slot {
         now: Instant,
         mut hold: Hold,
         called: Instant,
-        result: Result<Renewed, BackendError>,
-        actions: &mut Vec<Action>,
+        result: Result<RenewResponse, BackendError>,
+        actions: &mut Vec<SlotAction>,
     ) -> Phase {
         match result {
-            Ok(Renewed::Extended {
+            Ok(RenewResponse::Extended {
                 wanted,
                 token,
                 valid_for,
@@ -374,7 +382,7 @@ impl Slot {
                 }
                 for lease in self.leases.iter() {
                     let deadline = lease.deadline(now, hold.deadline);
-                    actions.push(Action::Lease {
+                    actions.push(SlotAction::LeaseChanged {
                         lease: lease.id,
                         change: LeaseChange::Renewed { deadline },
                     });
@@ -383,7 +391,7 @@ impl Slot {
                 self.advance_confirms(Progress::Sent, Progress::Confirmed);
                 Phase::Holding(hold)
             }
-            Ok(Renewed::NotOwner) => {
+            Ok(RenewResponse::NotOwner) => {
                 let reason = if self.is_session_lost(&hold) {
                     LossReason::SessionLost
                 } else {
@@ -402,7 +410,7 @@ impl Slot {
                 }
             }
             Err(error) => {
-                hold.unanswered_renewals += u32::from(error.outcome() == Outcome::Unknown);
+                hold.unanswered_renewals += u32::from(error.outcome() == CallOutcome::Unknown);
                 let error = Arc::new(error);
                 hold.renew_failures = hold.renew_failures.saturating_add(1);
                 hold.doubt(now);
@@ -410,14 +418,14 @@ impl Slot {
                 hold.renew_at = now.saturating_add(backoff);
                 let is_told = std::mem::replace(&mut hold.is_uncertain, true);
                 for lease in self.leases.iter().filter(|_| !is_told) {
-                    actions.push(Action::Lease {
+                    actions.push(SlotAction::LeaseChanged {
                         lease: lease.id,
                         change: LeaseChange::Uncertain,
                     });
                 }
                 for (id, ..) in self.renewals.drain(..) {
                     let result = Err(RenewRefusal::Backend(Arc::clone(&error)));
-                    actions.push(Action::RenewAnswer { id, result });
+                    actions.push(SlotAction::RenewFinished { id, result });
                 }
                 self.confirms_unanswered(&error, actions);
                 self.last_error = Some(error);
@@ -431,10 +439,10 @@ impl Slot {
         now: Instant,
         hold: AttemptState,
         next: Option<AttemptState>,
-        result: Result<Released, BackendError>,
+        result: Result<ReleaseResponse, BackendError>,
     ) -> Phase {
         match result {
-            Ok(Released { next: answer, .. }) => {
+            Ok(ReleaseResponse { next: answer, .. }) => {
                 self.last_error = None;
                 match (next, answer) {
                     (Some(attempt), Some(acquired)) => self.acquired(now, attempt, Ok(acquired)),
@@ -442,7 +450,7 @@ impl Slot {
                 }
             }
             Err(error) => {
-                let next = next.filter(|_| error.outcome() == Outcome::Unknown);
+                let next = next.filter(|_| error.outcome() == CallOutcome::Unknown);
                 let next = next.map(|next| AttemptState {
                     has_unanswered_acquire: true,
                     ..next

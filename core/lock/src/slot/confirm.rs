@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use super::{
     Slot,
-    action::{Action, Confirmation},
+    action::{ReleaseConfirmation, SlotAction},
     phase::Phase,
 };
 use crate::{BackendError, LossReason};
@@ -39,24 +39,34 @@ impl Slot {
     }
 
     /// Reports the answers that are final. If the hold ended without a confirmation, the lease counts as lost for this reason.
-    pub(super) fn answer_confirms(&mut self, reason: LossReason, actions: &mut Vec<Action>) {
+    pub(super) fn answer_confirms(&mut self, reason: LossReason, actions: &mut Vec<SlotAction>) {
         self.confirms.retain(|&(lease, progress)| {
             let answer = match (progress, &self.phase) {
                 (Progress::Confirmed, Phase::Releasing { .. })
                 | (Progress::Asked | Progress::Sent, Phase::Holding(_)) => return true,
-                (Progress::Confirmed, _) => Confirmation::Released,
-                _ => Confirmation::Lost(reason),
+                (Progress::Confirmed, _) => ReleaseConfirmation::Released,
+                _ => ReleaseConfirmation::Lost(reason),
             };
-            actions.push(Action::Confirmed { lease, answer });
+            actions.push(SlotAction::Confirmed {
+                lease,
+                result: answer,
+            });
             false
         });
     }
 
     /// Reports that the backend did not answer yet.
-    pub(super) fn confirms_unanswered(&self, error: &Arc<BackendError>, actions: &mut Vec<Action>) {
+    pub(super) fn confirms_unanswered(
+        &self,
+        error: &Arc<BackendError>,
+        actions: &mut Vec<SlotAction>,
+    ) {
         for &(lease, _) in &self.confirms {
-            let answer = Confirmation::Unknown(Arc::clone(error));
-            actions.push(Action::Confirmed { lease, answer });
+            let answer = ReleaseConfirmation::Unknown(Arc::clone(error));
+            actions.push(SlotAction::Confirmed {
+                lease,
+                result: answer,
+            });
         }
     }
 }

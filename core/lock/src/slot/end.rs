@@ -4,9 +4,9 @@ use std::{sync::Arc, time::Duration};
 
 use super::{
     Slot,
-    action::{Action, LeaseChange, Refusal, RenewRefusal},
+    action::{AcquireRefusal, LeaseChange, RenewRefusal, SlotAction},
     confirm::Progress,
-    event::{Farewell, RenewId},
+    event::{RenewId, ShutdownMode},
     leases::Lease,
     phase::{Hold, Phase},
 };
@@ -18,7 +18,7 @@ use crate::{
 
 impl Slot {
     /// Marks as lost what has expired at `now`. Runs before an event at `now` is processed.
-    pub(super) fn expire(&mut self, now: Instant, actions: &mut Vec<Action>) {
+    pub(super) fn expire(&mut self, now: Instant, actions: &mut Vec<SlotAction>) {
         let Phase::Holding(hold) = &self.phase else {
             return;
         };
@@ -26,12 +26,12 @@ impl Slot {
         while let Some((lease, reason)) = self.leases.pop_ended(now.min(end.instant())) {
             self.end_lease(now, &lease, reason, actions);
         }
-        if end.is_over(now) {
+        if end.has_passed(now) {
             self.hold_expired(now, actions);
         }
     }
 
-    fn hold_expired(&mut self, now: Instant, actions: &mut Vec<Action>) {
+    fn hold_expired(&mut self, now: Instant, actions: &mut Vec<SlotAction>) {
         let Phase::Holding(hold) = &self.phase else {
             return;
         };
@@ -63,7 +63,7 @@ impl Slot {
     }
 
     /// Ends all leases, because their hold is lost.
-    pub(super) fn lose_all(&mut self, reason: LossReason, actions: &mut Vec<Action>) {
+    pub(super) fn lose_all(&mut self, reason: LossReason, actions: &mut Vec<SlotAction>) {
         while let Some(lease) = self.leases.pop() {
             self.report_lost(lease.id, reason, actions);
         }
@@ -81,7 +81,7 @@ impl Slot {
         now: Instant,
         lease: &Lease,
         reason: LossReason,
-        actions: &mut Vec<Action>,
+        actions: &mut Vec<SlotAction>,
     ) {
         self.left(now);
         // Such a hold is not retained, so that the key is free at that time and not `retain` later.
@@ -95,8 +95,8 @@ impl Slot {
         self.report_lost(lease.id, reason, actions);
     }
 
-    fn report_lost(&mut self, lease: LeaseRef, reason: LossReason, actions: &mut Vec<Action>) {
-        actions.push(Action::Lease {
+    fn report_lost(&mut self, lease: LeaseRef, reason: LossReason, actions: &mut Vec<SlotAction>) {
+        actions.push(SlotAction::LeaseChanged {
             lease,
             change: LeaseChange::Lost(reason),
         });
@@ -124,7 +124,7 @@ impl Slot {
         now: Instant,
         lease: LeaseRef,
         confirm: bool,
-        actions: &mut Vec<Action>,
+        actions: &mut Vec<SlotAction>,
     ) {
         if self.leases.remove(lease).is_none() {
             return;
@@ -141,7 +141,7 @@ impl Slot {
         now: Instant,
         lease: LeaseRef,
         reason: LossReason,
-        actions: &mut Vec<Action>,
+        actions: &mut Vec<SlotAction>,
     ) {
         if let Some(revoked) = self.leases.remove(lease) {
             self.end_lease(now, &revoked, reason, actions);
@@ -150,7 +150,12 @@ impl Slot {
 
     /// Marks the hold as unconfirmed if it belongs to the session: it remains at the backend, but only a renewal shows
     /// whether it still belongs to this sidecar.
-    pub(super) fn session_lost(&mut self, now: Instant, session: u64, actions: &mut Vec<Action>) {
+    pub(super) fn session_lost(
+        &mut self,
+        now: Instant,
+        session: u64,
+        actions: &mut Vec<SlotAction>,
+    ) {
         // A grant in this session may still be in flight. Session numbers increase.
         self.lost_session = self.lost_session.max(Some(session));
         if let Phase::Holding(hold) = &mut self.phase
@@ -162,13 +167,13 @@ impl Slot {
     }
 
     /// Reports all leases as uncertain, unless that was done before.
-    pub(super) fn make_uncertain(&mut self, actions: &mut Vec<Action>) {
+    pub(super) fn make_uncertain(&mut self, actions: &mut Vec<SlotAction>) {
         let Phase::Holding(hold) = &mut self.phase else {
             return;
         };
         if !std::mem::replace(&mut hold.is_uncertain, true) {
             for lease in self.leases.iter() {
-                actions.push(Action::Lease {
+                actions.push(SlotAction::LeaseChanged {
                     lease: lease.id,
                     change: LeaseChange::Uncertain,
                 });
@@ -176,7 +181,12 @@ impl Slot {
         }
     }
 
-    pub(super) fn drain(&mut self, now: Instant, reason: LossReason, actions: &mut Vec<Action>) {
+    pub(super) fn drain(
+        &mut self,
+        now: Instant,
+        reason: LossReason,
+        actions: &mut Vec<SlotAction>,
+    ) {
         self.refuse_all(reason, actions);
         while let Some(lease) = self.leases.pop() {
             self.end_lease(now, &lease, reason, actions);
@@ -187,8 +197,8 @@ impl Slot {
     pub(super) fn shut_down(
         &mut self,
         now: Instant,
-        farewell: Farewell,
-        actions: &mut Vec<Action>,
+        farewell: ShutdownMode,
+        actions: &mut Vec<SlotAction>,
     ) {
         let reason = LossReason::Draining;
         let is_delayed = self.quiet_until.is_some_and(|quiet| now < quiet)
@@ -196,7 +206,7 @@ impl Slot {
                 .leases
                 .iter()
                 .any(|lease| !lease.lock_delay().is_zero());
-        if farewell == Farewell::Release && !is_delayed {
+        if farewell == ShutdownMode::Release && !is_delayed {
             self.refuse_all(reason, actions);
             self.lose_all(reason, actions);
             return;
@@ -215,12 +225,12 @@ impl Slot {
         }
     }
 
-    fn refuse_all(&mut self, reason: LossReason, actions: &mut Vec<Action>) {
+    fn refuse_all(&mut self, reason: LossReason, actions: &mut Vec<SlotAction>) {
         self.draining = Some(reason);
         while let Some(waiter) = self.queue.pop() {
-            actions.push(Action::Refuse {
+            actions.push(SlotAction::Refuse {
                 waiter: waiter.id,
-                refusal: Refusal::Draining(reason),
+                refusal: AcquireRefusal::Draining(reason),
             });
         }
     }
@@ -231,11 +241,11 @@ impl Slot {
         lease: LeaseRef,
         id: RenewId,
         ttl: Option<Ttl>,
-        actions: &mut Vec<Action>,
+        actions: &mut Vec<SlotAction>,
     ) {
         let terms = Arc::clone(&self.terms);
         let (Some(found), Phase::Holding(hold)) = (self.leases.get_mut(lease), &self.phase) else {
-            actions.push(Action::RenewAnswer {
+            actions.push(SlotAction::RenewFinished {
                 id,
                 result: Err(RenewRefusal::Unknown),
             });
@@ -245,11 +255,11 @@ impl Slot {
         if is_covered(now, hold, found.ttl) {
             let deadline = found.deadline(now, hold.deadline);
             found.promise(deadline.instant());
-            actions.push(Action::Lease {
+            actions.push(SlotAction::LeaseChanged {
                 lease,
                 change: LeaseChange::Renewed { deadline },
             });
-            actions.push(Action::RenewAnswer {
+            actions.push(SlotAction::RenewFinished {
                 id,
                 result: Ok(deadline),
             });
@@ -264,7 +274,7 @@ impl Slot {
         now: Instant,
         hold: &Hold,
         called: Instant,
-        actions: &mut Vec<Action>,
+        actions: &mut Vec<SlotAction>,
     ) {
         let leases = &mut self.leases;
         self.renewals.retain(|(id, lease, asked)| {
@@ -276,7 +286,7 @@ impl Slot {
             if is_answered {
                 let deadline = found.deadline(now, hold.deadline);
                 found.promise(deadline.instant());
-                actions.push(Action::RenewAnswer {
+                actions.push(SlotAction::RenewFinished {
                     id: *id,
                     result: Ok(deadline),
                 });
@@ -289,11 +299,11 @@ impl Slot {
         &mut self,
         lease: LeaseRef,
         refusal: &RenewRefusal,
-        actions: &mut Vec<Action>,
+        actions: &mut Vec<SlotAction>,
     ) {
         self.renewals.retain(|(id, of, _)| {
             if *of == lease {
-                actions.push(Action::RenewAnswer {
+                actions.push(SlotAction::RenewFinished {
                     id: *id,
                     result: Err(refusal.clone()),
                 });
@@ -308,12 +318,12 @@ impl Slot {
         &mut self,
         now: Instant,
         called: Instant,
-        actions: &mut Vec<Action>,
+        actions: &mut Vec<SlotAction>,
     ) {
-        if std::mem::take(&mut self.is_hopeless) {
+        if std::mem::take(&mut self.is_permanent_error) {
             while let Some(waiter) = self.queue.pop() {
                 let refusal = self.refusal(now);
-                actions.push(Action::Refuse {
+                actions.push(SlotAction::Refuse {
                     waiter: waiter.id,
                     refusal,
                 });
@@ -339,11 +349,11 @@ impl Slot {
     }
 
     /// Refuses the waiters that had timed out at `end`, and the try-locks whose look was over. Returns whether there were any.
-    pub(super) fn refuse_timed_out(&mut self, end: Instant, actions: &mut Vec<Action>) -> bool {
+    pub(super) fn refuse_timed_out(&mut self, end: Instant, actions: &mut Vec<SlotAction>) -> bool {
         let (before, look) = (self.queue.len(), self.look());
         while let Some(waiter) = self.queue.pop_timed_out(end, look) {
             let refusal = self.refusal(self.latest);
-            actions.push(Action::Refuse {
+            actions.push(SlotAction::Refuse {
                 waiter: waiter.id,
                 refusal,
             });
@@ -351,11 +361,11 @@ impl Slot {
         self.queue.len() < before
     }
 
-    fn refusal(&self, now: Instant) -> Refusal {
+    fn refusal(&self, now: Instant) -> AcquireRefusal {
         if let Phase::Holding(hold) = &self.phase {
             let holder = self.local_holder(now, hold);
             let retry_in = holder.as_ref().and_then(|holder| holder.expires_in);
-            return Refusal::Held {
+            return AcquireRefusal::Held {
                 holder,
                 retry_in,
                 is_overdue: false,
@@ -365,17 +375,17 @@ impl Slot {
         if let Phase::Abandoning { attempt, .. } = &self.phase
             && now < attempt.rests_until
         {
-            return Refusal::Held {
+            return AcquireRefusal::Held {
                 holder: None,
                 retry_in: Some(attempt.rests_until.saturating_since(now)),
                 is_overdue: false,
             };
         }
         if let Some(error) = &self.last_error {
-            return Refusal::Backend(Arc::clone(error));
+            return AcquireRefusal::Backend(Arc::clone(error));
         }
         let busy = self.last_busy.clone().unwrap_or_default();
-        Refusal::Held {
+        AcquireRefusal::Held {
             holder: busy.holder,
             retry_in: busy.retry_in,
             is_overdue: busy.is_overdue,
@@ -399,7 +409,7 @@ impl Slot {
             mode: lease.mode,
             token: Some(hold.token),
             held_for: Some(now.saturating_since(lease.granted)),
-            expires_in: Some(lease.deadline(now, hold.deadline).left(now)),
+            expires_in: Some(lease.deadline(now, hold.deadline).remaining(now)),
             may_be_idle: false,
         })
     }
@@ -415,5 +425,7 @@ impl Slot {
 
 /// Whether a lease can be renewed to `ttl` without a backend call: two thirds of what a renewal brings must be left.
 fn is_covered(now: Instant, hold: &Hold, ttl: Ttl) -> bool {
-    hold.doubted.is_none() && hold.ttl >= ttl && hold.deadline.left(now) >= hold.reach(ttl) / 3 * 2
+    hold.doubted.is_none()
+        && hold.ttl >= ttl
+        && hold.deadline.remaining(now) >= hold.reach(ttl) / 3 * 2
 }

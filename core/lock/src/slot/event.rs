@@ -3,8 +3,11 @@
 use std::{sync::Arc, time::Duration};
 
 use crate::{
-    backend::{Abandoned, Acquired, BackendError, Granted, Released, Renewed, Wanted},
-    lease::{LeaseRef, Mode, Order, Renew},
+    backend::{
+        AbandonResponse, AcquireResponse, BackendError, HoldGrant, ReleaseResponse, RemoteWaiter,
+        RenewResponse,
+    },
+    lease::{LeaseRef, LockMode, QueueOrder, RenewMode},
     name::{HoldId, Owner},
     time::{Instant, Ttl},
 };
@@ -23,9 +26,9 @@ pub struct RenewId(pub u64);
 
 /// The part of a policy that a slot applies.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Terms {
+pub struct SlotConfig {
     /// The order in which waiters are served.
-    pub order: Order,
+    pub order: QueueOrder,
     /// The time after the loss of a holder for which the key is not granted.
     pub lock_delay: Duration,
     /// How long an idle hold is kept while no other sidecar wants the key.
@@ -35,8 +38,8 @@ pub struct Terms {
     pub idle: Option<Duration>,
     /// The backoff between failed attempts.
     pub retry: Backoff,
-    /// How often to ask again for a place in the queue if no [`Event::Turn`] arrives.
-    pub poll: Duration,
+    /// How often to ask again for a place in the queue if no [`SlotEvent::MayBeFree`] arrives.
+    pub poll_interval: Duration,
     /// The timeout of a backend call, after which its outcome is unknown. Never more than half of the call's ttl.
     pub call_timeout: Duration,
 }
@@ -61,26 +64,26 @@ pub struct NewWaiter {
     /// The waiter.
     pub waiter: WaiterId,
     /// Exclusive or shared.
-    pub mode: Mode,
+    pub mode: LockMode,
     /// The lease's ttl.
     pub ttl: Ttl,
     /// Until when it may queue; `now` for a try-lock, which still waits for the answer of the backend.
     pub wait_until: Instant,
     /// The party that renews the lease.
-    pub renew: Renew,
+    pub renew: RenewMode,
     /// The hard cap on the lease's life; [`Duration::MAX`] for none.
     pub max_hold: Duration,
     /// Whether the owner keeps a stream open, so that the idle limit does not apply.
     pub is_attached: bool,
     /// The owner's display name.
     pub owner: Owner,
-    /// Whether a hold that is acquired for it may be kept afterwards: see [`super::Retention`].
+    /// Whether a hold that is acquired for it may be kept afterwards: see [`super::RetentionStats`].
     pub may_retain: bool,
 }
 
 /// The events that a slot processes.
 #[derive(Debug)]
-pub enum Event {
+pub enum SlotEvent {
     /// A caller asks for a lease.
     Acquire(NewWaiter),
     /// A caller disconnected before it was answered. If a grant was sent at the same time, the registry releases it.
@@ -89,7 +92,7 @@ pub enum Event {
     Renew {
         /// The lease.
         lease: LeaseRef,
-        /// The request, answered by one [`super::Action::RenewAnswer`].
+        /// The request, answered by one [`super::Action::RenewFinished`].
         id: RenewId,
         /// The new ttl.
         ttl: Option<Ttl>,
@@ -126,24 +129,24 @@ pub enum Event {
         reason: crate::lease::LossReason,
     },
     /// A backend call ended.
-    CallAnswer {
+    CallFinished {
         /// The id of the call.
         call: CallId,
         /// Its outcome.
-        answer: CallAnswer,
+        response: CallResponse,
     },
     /// Another sidecar wants the key.
-    Wanted(Wanted),
+    Wanted(RemoteWaiter),
     /// The key may be free: ask again. Also sent for [`crate::backend::BackendEvent::Resync`].
-    Turn,
+    MayBeFree,
     /// The backend granted the key to the slot's place in the queue ([`crate::backend::BackendEvent::Granted`]).
     Granted {
         /// The attempt that has the place.
         hold: HoldId,
         /// The last of its requests that the backend had answered.
-        request: u32,
+        sequence: u32,
         /// The grant.
-        granted: Granted,
+        granted: HoldGrant,
     },
     /// A backend session ended. Its holds remain at the backend until they expire, and a renewal must confirm them.
     SessionLost {
@@ -156,33 +159,33 @@ pub enum Event {
     /// The instant of [`super::Slot::next_wake`] has arrived.
     Tick,
     /// The policy changed. Running leases keep their terms until their next renewal.
-    Terms(Arc<Terms>),
+    Reconfigure(Arc<SlotConfig>),
     /// Stop serving: refuse waiters and end all leases with the reason. The hold is released once the latest expiry
     /// that an owner received has passed (law 13), or at once if there is none.
     Drain(crate::lease::LossReason),
-    /// The process ends: like [`Event::Drain`], but without time to wait.
-    Shutdown(Farewell),
+    /// The process ends: like [`SlotEvent::Drain`], but without time to wait.
+    Shutdown(ShutdownMode),
 }
 
 /// How to leave a hold when the sidecar ends.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Farewell {
+pub enum ShutdownMode {
     /// The owners have ended, or a second holder costs work only: release it at once, unless a lock delay applies.
     Release,
     /// The owners keep running. Leases on a stream are reported `lost` and released. The others, and those with a
     /// longer notice, are left to expire at the backend, because their owners rely on the expiry that they received.
-    Lapse,
+    Expire,
 }
 
 /// The outcome of a backend call. The variant matches the call.
 #[derive(Debug)]
-pub enum CallAnswer {
+pub enum CallResponse {
     /// The answer to an acquire.
-    Acquire(Result<Acquired, BackendError>),
+    Acquire(Result<AcquireResponse, BackendError>),
     /// The answer to a renewal.
-    Renew(Result<Renewed, BackendError>),
+    Renew(Result<RenewResponse, BackendError>),
     /// The answer to a release.
-    Release(Result<Released, BackendError>),
+    Release(Result<ReleaseResponse, BackendError>),
     /// The answer to an abandonment.
-    Abandon(Result<Abandoned, BackendError>),
+    Abandon(Result<AbandonResponse, BackendError>),
 }

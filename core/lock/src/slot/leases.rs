@@ -2,9 +2,9 @@
 
 use std::{sync::Arc, time::Duration};
 
-use super::{event::Terms, queue::Waiter};
+use super::{event::SlotConfig, queue::Waiter};
 use crate::{
-    lease::{LeaseRef, LossReason, Mode, Renew},
+    lease::{LeaseRef, LockMode, LossReason, RenewMode},
     name::Owner,
     time::{Deadline, Instant, Ttl},
     token::FencingToken,
@@ -21,7 +21,7 @@ const DEFAULT_IDLE: Duration = Duration::from_mins(10);
 pub(super) struct Lease {
     pub(super) id: LeaseRef,
     pub(super) token: FencingToken,
-    pub(super) mode: Mode,
+    pub(super) mode: LockMode,
     pub(super) ttl: Ttl,
     pub(super) owner: Owner,
     pub(super) granted: Instant,
@@ -40,7 +40,7 @@ pub(super) struct Lease {
     /// The latest expiry that its owner received. The lease does not end sooner unless the owner ends it.
     promised_until: Instant,
     // The terms under which it was granted or last renewed.
-    terms: Arc<Terms>,
+    terms: Arc<SlotConfig>,
 }
 
 impl Lease {
@@ -49,7 +49,7 @@ impl Lease {
         id: LeaseRef,
         token: FencingToken,
         waiter: Waiter,
-        terms: Arc<Terms>,
+        terms: Arc<SlotConfig>,
     ) -> Self {
         let Waiter {
             id: _,
@@ -71,7 +71,7 @@ impl Lease {
             owner,
             granted: now,
             max_hold,
-            own: (renew == Renew::Manual).then(|| Deadline::after(now, ttl)),
+            own: (renew == RenewMode::Manual).then(|| Deadline::after(now, ttl)),
             lapse: None,
             is_attached,
             notice: NOTICE,
@@ -179,7 +179,7 @@ impl Lease {
     }
 
     /// Renews it for its owner, under the current terms.
-    pub(super) fn renew(&mut self, now: Instant, ttl: Option<Ttl>, terms: Arc<Terms>) {
+    pub(super) fn renew(&mut self, now: Instant, ttl: Option<Ttl>, terms: Arc<SlotConfig>) {
         self.ttl = ttl.unwrap_or(self.ttl);
         self.terms = terms;
         self.sign_of_life(now);

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use crate::{
-    backend::{Granted, Wanted},
-    lease::{Mode, Order},
+    backend::{HoldGrant, RemoteWaiter},
+    lease::{LockMode, QueueOrder},
     name::{HoldId, Owner},
     time::{Deadline, Instant, Ttl},
     token::{BackendToken, FencingToken},
@@ -61,7 +61,7 @@ pub(super) const MAX_IDLE_LOOK: Duration = Duration::from_millis(500);
 #[derive(Clone, Debug)]
 pub(super) struct AttemptState {
     pub(super) id: HoldId,
-    pub(super) mode: Mode,
+    pub(super) mode: LockMode,
     /// The ttl of its calls. It never decreases, because calls may arrive out of order, and the last to arrive must not
     /// shorten the hold.
     pub(super) ttl: Ttl,
@@ -69,7 +69,7 @@ pub(super) struct AttemptState {
     /// When the waiter that it is for arrived. Its place in the queue counts from then.
     pub(super) arrived: Instant,
     /// `Fifo` whatever the policy says if it follows a hold that was released for older waiters of other sidecars.
-    pub(super) order: Order,
+    pub(super) order: QueueOrder,
     /// Whether one of its calls asked for a place in the queue.
     pub(super) is_placed: bool,
     /// Whether the hold may be kept without a lease, because this sidecar used the key just before, and no other did since.
@@ -154,8 +154,8 @@ pub(super) struct Hold {
 }
 
 impl Hold {
-    pub(super) fn new(now: Instant, attempt: AttemptState, granted: Granted) -> Self {
-        let Granted {
+    pub(super) fn new(now: Instant, attempt: AttemptState, granted: HoldGrant) -> Self {
+        let HoldGrant {
             token,
             previous: _,
             session,
@@ -189,7 +189,7 @@ impl Hold {
     }
 
     /// Applies a successful renewal that began at `called`, with the new token if one was requested. The server keeps
-    /// the hold for `valid_for`, as in [`Granted::valid_for`].
+    /// the hold for `valid_for`, as in [`HoldGrant::valid_for`].
     pub(super) fn extended(
         &mut self,
         called: Instant,
@@ -225,7 +225,7 @@ impl Hold {
 
     /// Whether a lease that was requested at `arrived` needs a new token first.
     pub(super) fn is_token_old(&self, arrived: Instant) -> bool {
-        self.attempt.mode == Mode::Shared && arrived > self.token_since
+        self.attempt.mode == LockMode::Shared && arrived > self.token_since
     }
 
     /// The part of `ttl` that a renewal can bring.
@@ -235,13 +235,13 @@ impl Hold {
 
     /// Whether a lease of `ttl` can start without a renewal: at least half of what a renewal brings must be left.
     pub(super) fn is_fresh_for(&self, now: Instant, ttl: Ttl) -> bool {
-        self.ttl >= ttl && self.deadline.left(now) >= self.reach(ttl) / 2
+        self.ttl >= ttl && self.deadline.remaining(now) >= self.reach(ttl) / 2
     }
 
     /// Whether less than an eighth of its time is left. A renewal might then be answered after the deadline, when the
     /// local waiters would have neither the hold nor a place in the queue.
     pub(super) fn is_ending(&self, now: Instant) -> bool {
-        self.deadline.left(now) < self.reach(self.attempt.ttl) / 8
+        self.deadline.remaining(now) < self.reach(self.attempt.ttl) / 8
     }
 }
 
@@ -266,7 +266,7 @@ fn kept(ttl: Ttl, valid_for: Option<Duration>) -> Duration {
 /// The oldest waiter of another sidecar that this one knows of.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Remote {
-    pub(super) mode: Mode,
+    pub(super) mode: LockMode,
     /// When it arrived, on this machine's clock.
     pub(super) since: Instant,
     /// When this sidecar learned of it.
@@ -274,7 +274,7 @@ pub(super) struct Remote {
 }
 
 impl Remote {
-    pub(super) fn new(now: Instant, mode: Mode, age: Duration) -> Self {
+    pub(super) fn new(now: Instant, mode: LockMode, age: Duration) -> Self {
         Self {
             mode,
             since: now.saturating_sub(age),
@@ -285,7 +285,7 @@ impl Remote {
     /// Creates it from the answer to a call that began at `called`. The backend measured the age at some moment after
     /// that. The earliest moment counts, because a later one would let younger local waiters overtake; if the order is
     /// in doubt, the backend decides.
-    pub(super) fn answered(now: Instant, called: Instant, wanted: Wanted) -> Self {
+    pub(super) fn answered(now: Instant, called: Instant, wanted: RemoteWaiter) -> Self {
         Self {
             noted: now,
             ..Self::new(called, wanted.mode, wanted.age)
@@ -296,11 +296,11 @@ impl Remote {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::name::HoldIds;
+    use crate::name::HoldIdGenerator;
 
     /// The number of instants at which a process renews holds that it acquired within `span`, one each millisecond.
     fn renewals(process: u64, kept: Duration, span: u64) -> usize {
-        let mut ids = HoldIds::new(process, 1);
+        let mut ids = HoldIdGenerator::new(process, 1);
         let mut instants = std::collections::BTreeSet::new();
         for millis in 0..span {
             let called = Instant::from_nanos(77_777_777_777 + millis * 1_000_000);

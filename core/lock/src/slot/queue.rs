@@ -7,7 +7,7 @@ use std::{
 
 use super::event::{NewWaiter, WaiterId};
 use crate::{
-    lease::{Mode, Renew},
+    lease::{LockMode, RenewMode},
     name::Owner,
     time::{Instant, Ttl},
 };
@@ -21,8 +21,8 @@ pub(super) struct Waiter {
     pub(super) max_hold: Duration,
     pub(super) owner: Owner,
     pub(super) ttl: Ttl,
-    pub(super) mode: Mode,
-    pub(super) renew: Renew,
+    pub(super) mode: LockMode,
+    pub(super) renew: RenewMode,
     pub(super) is_attached: bool,
     /// Whether it does not wait.
     pub(super) is_try: bool,
@@ -175,10 +175,10 @@ mod tests {
     fn waiter(id: u64, end: u64) -> Waiter {
         let acquire = NewWaiter {
             waiter: WaiterId(id),
-            mode: Mode::Exclusive,
+            mode: LockMode::Exclusive,
             ttl: Ttl::MIN,
             wait_until: Instant::from_nanos(end),
-            renew: Renew::Auto,
+            renew: RenewMode::Auto,
             max_hold: Duration::from_secs(1),
             is_attached: false,
             owner: Owner::try_new("me").unwrap(),

@@ -8,15 +8,15 @@ const LIMIT: u8 = 16;
 /// Beyond the limit one acquire in this many may still keep its hold, so that a change of the load is noticed.
 const SAMPLE: u8 = 16;
 
-/// The balance of the holds that were kept idle: see [`Action::Kept`](super::Action::Kept).
+/// The balance of the holds that were kept idle: see [`Action::RetentionEnded`](super::Action::RetentionEnded).
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Retention {
+pub struct RetentionStats {
     /// At most twice [`LIMIT`], so that old losses are soon made up for.
     losses: u8,
     acquires: u8,
 }
 
-impl Retention {
+impl RetentionStats {
     /// Counts a hold that is no longer idle.
     pub fn count(&mut self, is_reused: bool) {
         let change = if is_reused { -1 } else { 1 };

@@ -4,15 +4,15 @@ use std::{sync::Arc, time::Duration};
 
 use super::{
     Slot,
-    action::{Action, Call},
+    action::{BackendCall, SlotAction},
     confirm::Progress,
     leases::Lease,
     phase::{Hold, Phase, Remote},
     queue::Waiter,
 };
 use crate::{
-    backend::{Granted, ReleaseRequest, RenewRequest},
-    lease::{Grant, LeaseRef, MAX_LOCAL_PASSES, Order},
+    backend::{HoldGrant, ReleaseRequest, RenewRequest},
+    lease::{LeaseGrant, LeaseRef, MAX_LOCAL_PASSES, QueueOrder},
     name::HoldId,
     time::{Instant, Ttl},
     token::FencingToken,
@@ -29,7 +29,7 @@ pub(super) enum Admission {
     /// Not before a lease or the lock delay ends.
     Blocked,
     /// Not before the hold is renewed.
-    Renewed,
+    NeedsRenewal,
     /// Not from this hold: it must be released, and the key acquired again.
     Elsewhere,
 }
@@ -42,7 +42,7 @@ impl Slot {
         // An owner that does not know of its lease's end may still rely on it, so the hold counts as in use.
         let is_free = self.leases.is_empty() && now >= self.reserved_until;
         if is_free && self.is_confirming() {
-            return Admission::Renewed;
+            return Admission::NeedsRenewal;
         }
         let must_change = hold.attempt.mode != waiter.mode || self.must_yield(hold, waiter);
         let token = hold.next_token().filter(|_| !must_change);
@@ -61,17 +61,17 @@ impl Slot {
             return if is_free {
                 Admission::Elsewhere
             } else {
-                Admission::Renewed
+                Admission::NeedsRenewal
             };
         }
         if hold.is_token_old(waiter.arrived) {
-            return Admission::Renewed;
+            return Admission::NeedsRenewal;
         }
         if !hold.is_fresh_for(now, waiter.ttl) {
             return if is_free && hold.is_ending(now) {
                 Admission::Elsewhere
             } else {
-                Admission::Renewed
+                Admission::NeedsRenewal
             };
         }
         Admission::Granted(token)
@@ -81,7 +81,7 @@ impl Slot {
     ///
     /// The backend had answered `request` and no later one, so the hold lasts for at least the ttl from the instant before
     /// that request. If there was a later one, or little time is left, another request reads the hold back.
-    pub(super) fn granted(&mut self, now: Instant, id: HoldId, request: u32, granted: Granted) {
+    pub(super) fn granted(&mut self, now: Instant, id: HoldId, request: u32, granted: HoldGrant) {
         let attempt = match &self.phase {
             Phase::Asking(attempt) | Phase::Waiting { attempt, .. } => attempt,
             Phase::Releasing { next, .. } | Phase::Abandoning { then: next, .. } => match next {
@@ -120,8 +120,8 @@ impl Slot {
     fn must_yield(&self, hold: &Hold, waiter: &Waiter) -> bool {
         self.remote_in_the_way(hold)
             .is_some_and(|since| match self.terms.order {
-                Order::Fifo => since < waiter.arrived,
-                Order::Any => hold.passes >= MAX_LOCAL_PASSES,
+                QueueOrder::Fifo => since < waiter.arrived,
+                QueueOrder::Any => hold.passes >= MAX_LOCAL_PASSES,
             })
     }
 
@@ -139,7 +139,7 @@ impl Slot {
         now: Instant,
         waiter: Waiter,
         token: FencingToken,
-        actions: &mut Vec<Action>,
+        actions: &mut Vec<SlotAction>,
     ) {
         let is_passed = self.remote.is_some();
         let is_again = self.remembers_use(now);
@@ -159,7 +159,7 @@ impl Slot {
         let lease = LeaseRef(self.leases_made);
         let (id, waited) = (waiter.id, now.saturating_since(waiter.arrived));
         let mut lease = Lease::granted(now, lease, token, waiter, Arc::clone(&self.terms));
-        let grant = Grant {
+        let grant = LeaseGrant {
             lease: lease.id,
             token,
             mode: lease.mode,
@@ -169,11 +169,11 @@ impl Slot {
         };
         lease.promise(grant.deadline.instant());
         self.leases.push(lease);
-        actions.push(Action::Grant { waiter: id, grant });
+        actions.push(SlotAction::Grant { waiter: id, grant });
     }
 
     /// Serves a waiter from the hold, releases it or renews it. Returns whether another step may follow.
-    pub(super) fn serve(&mut self, now: Instant, actions: &mut Vec<Action>) -> bool {
+    pub(super) fn serve(&mut self, now: Instant, actions: &mut Vec<SlotAction>) -> bool {
         let Phase::Holding(hold) = &self.phase else {
             return false;
         };
@@ -198,7 +198,7 @@ impl Slot {
             self.release_hold(now, actions);
             return true;
         }
-        let is_wanted = matches!(admission, Some(Admission::Renewed))
+        let is_wanted = matches!(admission, Some(Admission::NeedsRenewal))
             || !self.renewals.is_empty()
             || self.is_confirming();
         let is_due = self.renew_due().is_some_and(|due| due <= now);
@@ -227,10 +227,10 @@ impl Slot {
     }
 
     /// Reports the fate of the hold if it is kept without a lease.
-    pub(super) fn report_kept(&self, is_reused: bool, actions: &mut Vec<Action>) {
+    pub(super) fn report_kept(&self, is_reused: bool, actions: &mut Vec<SlotAction>) {
         if matches!(&self.phase, Phase::Holding(hold) if hold.is_retained && self.leases.is_empty())
         {
-            actions.push(Action::Kept { is_reused });
+            actions.push(SlotAction::RetentionEnded { is_reused });
         }
     }
 
@@ -280,7 +280,7 @@ impl Slot {
         (self.call.is_none() && (is_useful || hold.is_uncertain)).then_some(hold.renew_at)
     }
 
-    fn renew_hold(&mut self, now: Instant, actions: &mut Vec<Action>) {
+    fn renew_hold(&mut self, now: Instant, actions: &mut Vec<SlotAction>) {
         self.advance_confirms(Progress::Asked, Progress::Sent);
         let is_confirming = self.is_confirming();
         let Phase::Holding(hold) = &mut self.phase else {
@@ -305,17 +305,17 @@ impl Slot {
             token: hold.token,
             ttl,
             owner: attempt.owner.clone(),
-            is_token_wanted,
+            needs_new_token: is_token_wanted,
             is_confirming,
         };
-        self.start(now, Call::Renew(request), patience, actions);
+        self.start(now, BackendCall::Renew(request), patience, actions);
     }
 
     /// Releases the hold, and requests the key for the next waiter in the same call.
     ///
     /// If the answer to an acquire of the hold never arrived, that acquire may reach the backend after a release and
     /// lock the key for nobody. The hold is then abandoned instead, because a late call has no effect after that.
-    pub(super) fn release_hold(&mut self, now: Instant, actions: &mut Vec<Action>) {
+    pub(super) fn release_hold(&mut self, now: Instant, actions: &mut Vec<SlotAction>) {
         if let Phase::Holding(hold) = &self.phase
             && hold.attempt.has_unanswered_acquire
         {
@@ -339,7 +339,7 @@ impl Slot {
             mode: hold.attempt.mode,
             token: hold.token,
             next: next.as_ref().map(|(_, request)| request.clone()),
-            rest,
+            remaining_min_hold: rest,
         };
         let (ttl, hold) = (hold.attempt.ttl, hold.attempt.clone());
         self.phase = Phase::Releasing {
@@ -347,7 +347,7 @@ impl Slot {
             next: next.map(|(attempt, _)| attempt),
         };
         self.remote = None;
-        self.start(now, Call::Release(request), ttl, actions);
+        self.start(now, BackendCall::Release(request), ttl, actions);
     }
 
     /// The backoff after a failed renewal, short enough for several retries before the deadline.

@@ -24,7 +24,7 @@ impl Slot {
 
     /// Notes that the owner of a lease received `until`, a deadline from [`Slot::lease`], in an answer or on a stream.
     /// The slot itself notes the deadlines of grants and answers to renewals.
-    pub fn record_promise(&mut self, lease: LeaseRef, until: Deadline) {
+    pub fn record_reported_expiry(&mut self, lease: LeaseRef, until: Deadline) {
         if let Some(lease) = self.leases.get_mut(lease) {
             lease.promise(until.instant());
         }
@@ -83,7 +83,7 @@ impl Slot {
                 let leases = self.leases.iter();
                 let leases = leases
                     .map(|lease| (lease.id, view(now, lease, hold.deadline, hold.is_uncertain)));
-                (leases.collect(), !hold.deadline.is_over(now))
+                (leases.collect(), !hold.deadline.has_passed(now))
             }
             _ => (Vec::new(), false),
         };
@@ -116,7 +116,7 @@ impl Slot {
 fn view(now: Instant, lease: &Lease, hold: Deadline, is_uncertain: bool) -> LeaseView {
     let state = match lease.end_reason(now) {
         Some(reason) => LeaseState::Lost(reason),
-        None if hold.is_over(now) => LeaseState::Lost(LossReason::Expired),
+        None if hold.has_passed(now) => LeaseState::Lost(LossReason::Expired),
         None if is_uncertain => LeaseState::Uncertain,
         None => LeaseState::Held,
     };

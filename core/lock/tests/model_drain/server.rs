@@ -4,8 +4,11 @@ use std::hash::Hash;
 
 use pawl_lock::{
     BackendError, BackendToken, HoldId,
-    backend::{Abandoned, Acquired, Busy, Category, Granted, Outcome, Released, Renewed},
-    slot::{Call, CallAnswer, CallId},
+    backend::{
+        AbandonResponse, AcquireResponse, BusyInfo, CallOutcome, ErrorCategory, HoldGrant,
+        ReleaseResponse, RenewResponse,
+    },
+    slot::{BackendCall, CallId, CallResponse},
 };
 
 use crate::{Flaw, TTL};
@@ -57,15 +60,15 @@ pub(crate) enum Reply {
 }
 
 impl Sent {
-    pub(crate) fn new(CallId(call): CallId, at: u8, call_made: &Call) -> Self {
+    pub(crate) fn new(CallId(call): CallId, at: u8, call_made: &BackendCall) -> Self {
         let (verb, hold) = match call_made {
-            Call::Acquire(request) => (Verb::Acquire, request.hold),
-            Call::Renew(request) => (Verb::Renew, request.hold),
-            Call::Release(request) => {
+            BackendCall::Acquire(request) => (Verb::Acquire, request.hold),
+            BackendCall::Renew(request) => (Verb::Renew, request.hold),
+            BackendCall::Release(request) => {
                 let next = request.next.as_ref().map(|next| next.hold);
                 (Verb::Release(next), request.hold)
             }
-            Call::Abandon(request) => (Verb::Abandon, request.hold),
+            BackendCall::Abandon(request) => (Verb::Abandon, request.hold),
         };
         Self {
             call,
@@ -85,56 +88,60 @@ impl Sent {
     }
 
     /// The answer that the slot receives after a timeout.
-    pub(crate) fn timeout_answer(self, flaw: Flaw) -> CallAnswer {
+    pub(crate) fn timeout_answer(self, flaw: Flaw) -> CallResponse {
         let error = BackendError::timeout;
         match self.verb {
-            Verb::Acquire if flaw == Flaw::TimeoutIsRefusal => CallAnswer::Acquire(Err(
-                BackendError::new(Category::Connection, Outcome::NotApplied, "refused"),
-            )),
+            Verb::Acquire if flaw == Flaw::TimeoutIsRefusal => {
+                CallResponse::Acquire(Err(BackendError::new(
+                    ErrorCategory::Connection,
+                    CallOutcome::NotApplied,
+                    "refused",
+                )))
+            }
             Verb::Renew if flaw == Flaw::TimeoutIsSuccess => {
-                CallAnswer::Renew(Ok(Renewed::Extended {
+                CallResponse::Renew(Ok(RenewResponse::Extended {
                     wanted: None,
                     token: None,
                     valid_for: None,
                 }))
             }
-            Verb::Acquire => CallAnswer::Acquire(Err(error())),
-            Verb::Renew => CallAnswer::Renew(Err(error())),
-            Verb::Release(_) => CallAnswer::Release(Err(error())),
-            Verb::Abandon => CallAnswer::Abandon(Err(error())),
+            Verb::Acquire => CallResponse::Acquire(Err(error())),
+            Verb::Renew => CallResponse::Renew(Err(error())),
+            Verb::Release(_) => CallResponse::Release(Err(error())),
+            Verb::Abandon => CallResponse::Abandon(Err(error())),
         }
     }
 }
 
 impl Reply {
-    pub(crate) fn answer(self) -> CallAnswer {
+    pub(crate) fn answer(self) -> CallResponse {
         match self {
-            Self::Acquired(token) => CallAnswer::Acquire(Ok(acquired(token))),
-            Self::Renewed(true) => CallAnswer::Renew(Ok(Renewed::Extended {
+            Self::Acquired(token) => CallResponse::Acquire(Ok(acquired(token))),
+            Self::Renewed(true) => CallResponse::Renew(Ok(RenewResponse::Extended {
                 wanted: None,
                 token: None,
                 valid_for: None,
             })),
-            Self::Renewed(false) => CallAnswer::Renew(Ok(Renewed::NotOwner)),
-            Self::Released { next } => CallAnswer::Release(Ok(Released {
+            Self::Renewed(false) => CallResponse::Renew(Ok(RenewResponse::NotOwner)),
+            Self::Released { next } => CallResponse::Release(Ok(ReleaseResponse {
                 was_owner: true,
                 next: next.map(acquired),
             })),
-            Self::Settled => CallAnswer::Abandon(Ok(Abandoned::Settled)),
+            Self::Settled => CallResponse::Abandon(Ok(AbandonResponse::Settled)),
         }
     }
 }
 
-pub(crate) fn acquired(Got(token): Got) -> Acquired {
+pub(crate) fn acquired(Got(token): Got) -> AcquireResponse {
     match token {
-        Some(token) => Acquired::Granted(Granted {
+        Some(token) => AcquireResponse::Granted(HoldGrant {
             token: BackendToken::try_new(token).unwrap(),
             previous: None,
             session: 0,
             wanted: None,
             valid_for: None,
         }),
-        None => Acquired::Busy(Busy::default()),
+        None => AcquireResponse::Busy(BusyInfo::default()),
     }
 }
 

@@ -9,9 +9,9 @@ use std::{
 
 use pawl_lock::{
     Instant, Key, Owner, Ttl,
-    lease::{Mode, Order, Renew},
-    name::HoldIds,
-    slot::{Backoff, Event, NewWaiter, Slot, Terms, WaiterId},
+    lease::{LockMode, QueueOrder, RenewMode},
+    name::HoldIdGenerator,
+    slot::{Backoff, NewWaiter, Slot, SlotConfig, SlotEvent, WaiterId},
 };
 
 use crate::TTL;
@@ -25,8 +25,8 @@ pub(crate) struct Ours {
 
 impl Ours {
     pub(crate) fn new() -> Self {
-        let terms = Terms {
-            order: Order::Fifo,
+        let terms = SlotConfig {
+            order: QueueOrder::Fifo,
             lock_delay: Duration::ZERO,
             retain: Duration::ZERO,
             idle: None,
@@ -36,11 +36,11 @@ impl Ours {
                 factor: 2,
                 is_jittered: false,
             },
-            poll: Duration::from_secs(1),
+            poll_interval: Duration::from_secs(1),
             call_timeout: Duration::from_secs(1),
         };
         let key = Key::try_new("k").unwrap();
-        let slot = Slot::new(key, Arc::new(terms), HoldIds::new(1, 1));
+        let slot = Slot::new(key, Arc::new(terms), HoldIdGenerator::new(1, 1));
         let text = format!("{slot:?}");
         Self { slot, text }
     }
@@ -70,13 +70,13 @@ pub(crate) fn at(tick: u8) -> Instant {
     Instant::from_nanos(u64::from(tick) * 1_000_000_000)
 }
 
-pub(crate) fn acquire(caller: u64) -> Event {
-    Event::Acquire(NewWaiter {
+pub(crate) fn acquire(caller: u64) -> SlotEvent {
+    SlotEvent::Acquire(NewWaiter {
         waiter: WaiterId(caller),
-        mode: Mode::Exclusive,
+        mode: LockMode::Exclusive,
         ttl: Ttl::try_new(Duration::from_secs(u64::from(TTL))).unwrap(),
         wait_until: at(u8::MAX),
-        renew: Renew::Auto,
+        renew: RenewMode::Auto,
         max_hold: Duration::from_secs(600),
         is_attached: false,
         owner: Owner::try_new("me").unwrap(),

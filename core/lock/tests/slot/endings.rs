@@ -4,8 +4,8 @@ use std::{sync::Arc, time::Duration};
 
 use pawl_lock::{
     LossReason,
-    lease::{Mode, Order, Renew},
-    slot::{Action, Call, Event, Farewell},
+    lease::{LockMode, QueueOrder, RenewMode},
+    slot::{BackendCall, ShutdownMode, SlotAction, SlotEvent},
 };
 
 use crate::story::{Story, granted, terms, wanted};
@@ -14,11 +14,11 @@ use crate::story::{Story, granted, terms, wanted};
 fn a_lease_that_ends_without_its_owners_action_keeps_the_key_until_the_promised_expiry() {
     let end = |lease| {
         [
-            Event::Revoke {
+            SlotEvent::Revoke {
                 lease,
                 reason: LossReason::Sibling,
             },
-            Event::Drain(LossReason::PolicyRemoved),
+            SlotEvent::Drain(LossReason::PolicyRemoved),
         ]
     };
     for number in 0..2 {
@@ -28,12 +28,12 @@ fn a_lease_that_ends_without_its_owners_action_keeps_the_key_until_the_promised_
             .on(end(lease).into_iter().nth(number).unwrap());
         story
             .after(9_397)
-            .on(Event::Wanted(wanted(0)))
-            .on(Event::Tick)
+            .on(SlotEvent::Wanted(wanted(0)))
+            .on(SlotEvent::Tick)
             .no_call();
-        story.after(1).on(Event::Tick);
+        story.after(1).on(SlotEvent::Tick);
         assert!(
-            matches!(story.call().1, Call::Abandon(_)),
+            matches!(story.call().1, BackendCall::Abandon(_)),
             "the owner received an expiry 9.898 s after the grant"
         );
     }
@@ -42,14 +42,16 @@ fn a_lease_that_ends_without_its_owners_action_keeps_the_key_until_the_promised_
 #[test]
 fn an_owner_on_a_stream_has_a_moment_to_read_that_its_lease_is_lost() {
     let (mut story, lease) = Story::held(7);
-    story.on(Event::Attach {
+    story.on(SlotEvent::Attach {
         lease,
         is_attached: true,
     });
-    story.after(500).on(Event::Drain(LossReason::PolicyRemoved));
-    story.after(99).on(Event::Tick).no_call();
-    story.after(1).on(Event::Tick);
-    assert!(matches!(story.call().1, Call::Release(_)));
+    story
+        .after(500)
+        .on(SlotEvent::Drain(LossReason::PolicyRemoved));
+    story.after(99).on(SlotEvent::Tick).no_call();
+    story.after(1).on(SlotEvent::Tick);
+    assert!(matches!(story.call().1, BackendCall::Release(_)));
 }
 
 #[test]
@@ -64,64 +66,74 @@ fn a_notice_keeps_the_key_closed_but_not_beyond_the_promised_expiry() {
     };
     for (notice, closed) in [(0, 100), (2_000, 2_000), (60_000, 9_398)] {
         let mut story = with_notice(notice);
-        story.after(500).on(Event::Drain(LossReason::PolicyRemoved));
-        story.after(closed - 1).on(Event::Tick).no_call();
-        story.after(1).on(Event::Tick);
+        story
+            .after(500)
+            .on(SlotEvent::Drain(LossReason::PolicyRemoved));
+        story.after(closed - 1).on(SlotEvent::Tick).no_call();
+        story.after(1).on(SlotEvent::Tick);
         assert!(matches!(
             story.call().1,
-            Call::Release(_) | Call::Abandon(_)
+            BackendCall::Release(_) | BackendCall::Abandon(_)
         ));
     }
     let mut story = with_notice(2_000);
-    story.on(Event::Shutdown(Farewell::Lapse)).no_call();
+    story
+        .on(SlotEvent::Shutdown(ShutdownMode::Expire))
+        .no_call();
     assert!(story.slot.is_idle(), "the hold expires at the backend");
 }
 
 #[test]
 fn a_sidecar_that_ends_leaves_its_holds_to_expire_unless_the_owners_have_ended() {
     let (mut story, _) = Story::held(7);
-    story.on(Event::Shutdown(Farewell::Lapse)).no_call();
+    story
+        .on(SlotEvent::Shutdown(ShutdownMode::Expire))
+        .no_call();
     assert!(story.slot.is_idle(), "the hold expires at the backend");
     let (mut story, lease) = Story::held(7);
-    story.on(Event::Attach {
+    story.on(SlotEvent::Attach {
         lease,
         is_attached: true,
     });
-    story.on(Event::Shutdown(Farewell::Lapse)).no_call();
-    story.after(100).on(Event::Tick);
+    story
+        .on(SlotEvent::Shutdown(ShutdownMode::Expire))
+        .no_call();
+    story.after(100).on(SlotEvent::Tick);
     assert!(
-        matches!(story.call().1, Call::Release(_)),
+        matches!(story.call().1, BackendCall::Release(_)),
         "its owner was notified"
     );
     let (mut story, _) = Story::held(7);
-    story.on(Event::Shutdown(Farewell::Release));
-    assert!(matches!(story.call().1, Call::Release(_)));
+    story.on(SlotEvent::Shutdown(ShutdownMode::Release));
+    assert!(matches!(story.call().1, BackendCall::Release(_)));
 }
 
 #[test]
 fn the_lock_delay_blocks_a_lost_key_but_not_a_released_one() {
-    let mut story = Story::new(Order::Fifo);
-    story.on(Event::Terms(Arc::new(terms(Duration::from_millis(500)))));
-    story.acquire(Mode::Exclusive, 0, Renew::Manual);
+    let mut story = Story::new(QueueOrder::Fifo);
+    story.on(SlotEvent::Reconfigure(Arc::new(terms(
+        Duration::from_millis(500),
+    ))));
+    story.acquire(LockMode::Exclusive, 0, RenewMode::Manual);
     let (call, _) = story.call();
     story.answer(call, granted(7, None));
     let lease = story.grant().lease;
-    story.acquire(Mode::Exclusive, 60_000, Renew::Auto);
-    let is_grant = |action: &Action| matches!(action, Action::Grant { .. });
-    story.on(Event::Attach {
+    story.acquire(LockMode::Exclusive, 60_000, RenewMode::Auto);
+    let is_grant = |action: &SlotAction| matches!(action, SlotAction::Grant { .. });
+    story.on(SlotEvent::Attach {
         lease,
         is_attached: true,
     });
-    story.on(Event::Revoke {
+    story.on(SlotEvent::Revoke {
         lease,
         reason: LossReason::Idle,
     });
     // The owner has 100 ms to read the event, then the lock delay begins.
-    story.after(599).on(Event::Tick);
+    story.after(599).on(SlotEvent::Tick);
     assert!(!story.actions.iter().any(is_grant));
-    story.after(1).on(Event::Tick);
+    story.after(1).on(SlotEvent::Tick);
     let lease = story.grant().lease;
-    story.acquire(Mode::Exclusive, 60_000, Renew::Auto);
+    story.acquire(LockMode::Exclusive, 60_000, RenewMode::Auto);
     story.release(lease);
     story.grant();
 }

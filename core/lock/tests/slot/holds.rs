@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use pawl_lock::{
     BackendError, BackendToken, Instant,
-    backend::{Acquired, Busy, Granted, Released, Renewed},
-    lease::{Mode, Order, Renew},
-    slot::{Action, Call, CallAnswer, CallId, Event},
+    backend::{AcquireResponse, BusyInfo, HoldGrant, ReleaseResponse, RenewResponse},
+    lease::{LockMode, QueueOrder, RenewMode},
+    slot::{BackendCall, CallId, CallResponse, SlotAction, SlotEvent},
 };
 
 use crate::story::{Story, granted, wanted};
@@ -16,14 +16,17 @@ fn a_retained_hold_serves_again_without_the_backend_and_tokens_climb() {
     let (mut story, lease) = Story::held_again(7);
     story.release(lease).after(10);
     for n in 1..20 {
-        story.acquire(Mode::Exclusive, 0, Renew::Auto);
+        story.acquire(LockMode::Exclusive, 0, RenewMode::Auto);
         story.no_call();
         let grant = story.grant();
         assert_eq!(grant.token.get(), 7 * 1024 + n);
         story.release(grant.lease).after(10);
     }
-    story.after(1_000).on(Event::Tick);
-    assert!(matches!(story.call().1, Call::Release(_)), "retention ends");
+    story.after(1_000).on(SlotEvent::Tick);
+    assert!(
+        matches!(story.call().1, BackendCall::Release(_)),
+        "retention ends"
+    );
 }
 
 #[test]
@@ -35,10 +38,13 @@ fn holds_whose_retention_ends_at_about_the_same_time_are_released_together() {
         story.after(idle_since).release(lease);
         story
             .after(1_008 - idle_since - 1)
-            .on(Event::Tick)
+            .on(SlotEvent::Tick)
             .no_call();
-        story.after(1).on(Event::Tick);
-        assert!(matches!(story.call().1, Call::Release(_)), "{idle_since}");
+        story.after(1).on(SlotEvent::Tick);
+        assert!(
+            matches!(story.call().1, BackendCall::Release(_)),
+            "{idle_since}"
+        );
     }
 }
 
@@ -46,8 +52,8 @@ fn holds_whose_retention_ends_at_about_the_same_time_are_released_together() {
 fn a_retained_hold_is_released_at_once_when_another_sidecar_wants_it() {
     let (mut story, lease) = Story::held_again(7);
     story.release(lease).no_call();
-    story.on(Event::Wanted(wanted(5)));
-    assert!(matches!(story.call().1, Call::Release(request) if request.next.is_none()));
+    story.on(SlotEvent::Wanted(wanted(5)));
+    assert!(matches!(story.call().1, BackendCall::Release(request) if request.next.is_none()));
 }
 
 #[test]
@@ -55,15 +61,15 @@ fn a_hold_without_tokens_left_is_acquired_again() {
     let (mut story, mut lease) = Story::held_again(7);
     for _ in 1..1024 {
         story.release(lease);
-        story.acquire(Mode::Exclusive, 0, Renew::Auto);
+        story.acquire(LockMode::Exclusive, 0, RenewMode::Auto);
         lease = story.grant().lease;
     }
     story.release(lease);
-    story.acquire(Mode::Exclusive, 0, Renew::Auto);
+    story.acquire(LockMode::Exclusive, 0, RenewMode::Auto);
     let (call, what) = story.call();
-    assert!(matches!(what, Call::Release(request) if request.next.is_some()));
+    assert!(matches!(what, BackendCall::Release(request) if request.next.is_some()));
     let token = BackendToken::try_new(9).unwrap();
-    let next = Some(Acquired::Granted(Granted {
+    let next = Some(AcquireResponse::Granted(HoldGrant {
         token,
         previous: None,
         session: 0,
@@ -72,7 +78,7 @@ fn a_hold_without_tokens_left_is_acquired_again() {
     }));
     story.answer(
         call,
-        CallAnswer::Release(Ok(Released {
+        CallResponse::Release(Ok(ReleaseResponse {
             was_owner: true,
             next,
         })),
@@ -82,72 +88,81 @@ fn a_hold_without_tokens_left_is_acquired_again() {
 
 #[test]
 fn a_grant_of_a_session_that_has_ended_is_acquired_again_before_use() {
-    let mut story = Story::new(Order::Fifo);
-    story.acquire(Mode::Exclusive, 5_000, Renew::Auto);
+    let mut story = Story::new(QueueOrder::Fifo);
+    story.acquire(LockMode::Exclusive, 5_000, RenewMode::Auto);
     let (call, _) = story.call();
-    story.on(Event::SessionLost { session: 4 });
-    let granted = Granted {
+    story.on(SlotEvent::SessionLost { session: 4 });
+    let granted = HoldGrant {
         token: BackendToken::MIN,
         previous: None,
         session: 4,
         wanted: None,
         valid_for: None,
     };
-    story.answer(call, CallAnswer::Acquire(Ok(Acquired::Granted(granted))));
-    let is_grant = |action: &Action| matches!(action, Action::Grant { .. });
+    story.answer(
+        call,
+        CallResponse::Acquire(Ok(AcquireResponse::Granted(granted))),
+    );
+    let is_grant = |action: &SlotAction| matches!(action, SlotAction::Grant { .. });
     assert!(!story.actions.iter().any(is_grant), "{:?}", story.actions);
-    assert!(matches!(story.call().1, Call::Release(request) if request.next.is_some()));
+    assert!(matches!(story.call().1, BackendCall::Release(request) if request.next.is_some()));
 }
 
 #[test]
 fn a_hold_that_the_server_may_have_lost_is_acquired_again_before_use() {
     let (mut story, lease) = Story::held_again(7);
     story.release(lease);
-    story.on(Event::Reconnected).no_call();
-    story.acquire(Mode::Exclusive, 0, Renew::Auto);
+    story.on(SlotEvent::Reconnected).no_call();
+    story.acquire(LockMode::Exclusive, 0, RenewMode::Auto);
     assert!(
         !story
             .actions
             .iter()
-            .any(|action| matches!(action, Action::Grant { .. }))
+            .any(|action| matches!(action, SlotAction::Grant { .. }))
     );
-    assert!(matches!(story.call().1, Call::Release(request) if request.next.is_some()));
+    assert!(matches!(story.call().1, BackendCall::Release(request) if request.next.is_some()));
 }
 
 #[test]
 fn a_key_that_is_used_once_or_wanted_elsewhere_is_released_at_once() {
     let (mut story, lease) = Story::held(7);
     story.release(lease);
-    assert!(matches!(story.call().1, Call::Release(_)), "used once");
+    assert!(
+        matches!(story.call().1, BackendCall::Release(_)),
+        "used once"
+    );
     let (mut story, lease) = Story::held(7);
     story.release(lease);
     let (call, _) = story.call();
-    let released = Released {
+    let released = ReleaseResponse {
         was_owner: true,
         next: None,
     };
-    story.answer(call, CallAnswer::Release(Ok(released)));
+    story.answer(call, CallResponse::Release(Ok(released)));
     assert!(!story.slot.is_idle(), "the use is remembered");
-    story.on(Event::Wanted(wanted(0)));
+    story.on(SlotEvent::Wanted(wanted(0)));
     assert!(story.slot.is_idle(), "another sidecar wanted it since");
-    story.acquire(Mode::Exclusive, 0, Renew::Auto);
+    story.acquire(LockMode::Exclusive, 0, RenewMode::Auto);
     let (call, _) = story.call();
     story.answer(call, granted(8, None));
     let lease = story.grant().lease;
     story.release(lease);
-    assert!(matches!(story.call().1, Call::Release(_)), "not retained");
+    assert!(
+        matches!(story.call().1, BackendCall::Release(_)),
+        "not retained"
+    );
 }
 
 /// A slot that has just used the key with the token 7, and asks for it again.
 fn asking_again() -> (Story, CallId) {
     let (mut story, lease) = Story::held(7);
     let (call, _) = story.release(lease).call();
-    let released = Released {
+    let released = ReleaseResponse {
         was_owner: true,
         next: None,
     };
-    story.answer(call, CallAnswer::Release(Ok(released)));
-    story.acquire(Mode::Exclusive, 5_000, Renew::Auto);
+    story.answer(call, CallResponse::Release(Ok(released)));
+    story.acquire(LockMode::Exclusive, 5_000, RenewMode::Auto);
     let (call, _) = story.call();
     (story, call)
 }
@@ -155,7 +170,7 @@ fn asking_again() -> (Story, CallId) {
 /// Releases the next lease, and returns whether its hold stays.
 fn is_retained(story: &mut Story) -> bool {
     let lease = story.grant().lease;
-    let is_call = |action: &Action| matches!(action, Action::Call { .. });
+    let is_call = |action: &SlotAction| matches!(action, SlotAction::Call { .. });
     !story.release(lease).actions.iter().any(is_call)
 }
 
@@ -163,14 +178,17 @@ fn is_retained(story: &mut Story) -> bool {
 fn a_key_that_another_sidecar_held_in_between_is_not_retained() {
     for (previous, is_expected) in [(0, true), (7, true), (8, false)] {
         let (mut story, call) = asking_again();
-        let granted = Granted {
+        let granted = HoldGrant {
             token: BackendToken::try_new(9).unwrap(),
             previous: BackendToken::try_new(previous).ok(),
             session: 0,
             valid_for: None,
             wanted: None,
         };
-        story.answer(call, CallAnswer::Acquire(Ok(Acquired::Granted(granted))));
+        story.answer(
+            call,
+            CallResponse::Acquire(Ok(AcquireResponse::Granted(granted))),
+        );
         assert_eq!(is_retained(&mut story), is_expected, "after {previous}");
     }
 }
@@ -181,10 +199,10 @@ fn a_key_that_was_busy_is_not_retained() {
     let (mut story, call) = asking_again();
     story.answer(
         call,
-        CallAnswer::Acquire(Ok(Acquired::Busy(Busy::default()))),
+        CallResponse::Acquire(Ok(AcquireResponse::Busy(BusyInfo::default()))),
     );
-    let (call, what) = story.on(Event::Turn).call();
-    assert!(matches!(what, Call::Acquire(request) if !request.may_idle));
+    let (call, what) = story.on(SlotEvent::MayBeFree).call();
+    assert!(matches!(what, BackendCall::Acquire(request) if !request.may_idle));
     story.answer(call, granted(9, None));
     assert!(!is_retained(&mut story));
 }
@@ -194,55 +212,60 @@ fn a_lease_that_expired_is_not_retained() {
     let (mut story, lease) = Story::held_again(7);
     story
         .release(lease)
-        .acquire(Mode::Exclusive, 0, Renew::Manual);
+        .acquire(LockMode::Exclusive, 0, RenewMode::Manual);
     story.grant();
-    let (call, _) = story.after(9_000).on(Event::Tick).call();
-    let renewed = Renewed::Extended {
+    let (call, _) = story.after(9_000).on(SlotEvent::Tick).call();
+    let renewed = RenewResponse::Extended {
         wanted: None,
         token: None,
         valid_for: None,
     };
-    story.answer(call, CallAnswer::Renew(Ok(renewed)));
-    story.after(898).on(Event::Tick);
+    story.answer(call, CallResponse::Renew(Ok(renewed)));
+    story.after(898).on(SlotEvent::Tick);
     assert!(matches!(
         story.call().1,
-        Call::Release(_) | Call::Abandon(_)
+        BackendCall::Release(_) | BackendCall::Abandon(_)
     ));
 }
 
 #[test]
 fn a_shared_lease_that_is_requested_later_gets_a_new_token() {
-    let mut story = Story::new(Order::Fifo);
-    story.acquire(Mode::Shared, 0, Renew::Auto);
+    let mut story = Story::new(QueueOrder::Fifo);
+    story.acquire(LockMode::Shared, 0, RenewMode::Auto);
     let (call, _) = story.call();
     story.after(1).answer(call, granted(7, None)).grant();
-    story.after(1).acquire(Mode::Shared, 0, Renew::Auto);
+    story.after(1).acquire(LockMode::Shared, 0, RenewMode::Auto);
     let (call, what) = story.call();
-    assert!(matches!(what, Call::Renew(request) if request.is_token_wanted));
+    assert!(matches!(what, BackendCall::Renew(request) if request.needs_new_token));
     let token = Some(BackendToken::try_new(9).unwrap());
-    let renewed = Renewed::Extended {
+    let renewed = RenewResponse::Extended {
         wanted: None,
         token,
         valid_for: None,
     };
-    story.after(1).answer(call, CallAnswer::Renew(Ok(renewed)));
+    story
+        .after(1)
+        .answer(call, CallResponse::Renew(Ok(renewed)));
     assert_eq!(story.grant().token.get(), 9 * 1024);
 }
 
 #[test]
 fn a_hold_is_believed_no_longer_than_the_server_keeps_it() {
-    let mut story = Story::new(Order::Fifo);
-    story.acquire(Mode::Exclusive, 0, Renew::Auto);
+    let mut story = Story::new(QueueOrder::Fifo);
+    story.acquire(LockMode::Exclusive, 0, RenewMode::Auto);
     let (call, _) = story.call();
     let asked = story.now;
-    let granted = Granted {
+    let granted = HoldGrant {
         token: BackendToken::MIN,
         previous: None,
         session: 0,
         valid_for: Some(Duration::from_secs(6)),
         wanted: None,
     };
-    story.answer(call, CallAnswer::Acquire(Ok(Acquired::Granted(granted))));
+    story.answer(
+        call,
+        CallResponse::Acquire(Ok(AcquireResponse::Granted(granted))),
+    );
     let lease = story.grant().lease;
     let deadline = |story: &Story| story.slot.lease(story.now, lease).unwrap().deadline;
     let after = |start: Instant, millis| start.saturating_add(Duration::from_millis(millis));
@@ -250,15 +273,15 @@ fn a_hold_is_believed_no_longer_than_the_server_keeps_it() {
 
     // It is renewed after a third of that time, and the answer may give less than the ttl again, but never more.
     for (kept, believed) in [(8, 8_000 - 80 - 2), (60, 10_000 - 100 - 2)] {
-        let (call, what) = story.after(3_400).on(Event::Tick).call();
-        assert!(matches!(what, Call::Renew(_)), "{what:?}");
+        let (call, what) = story.after(3_400).on(SlotEvent::Tick).call();
+        assert!(matches!(what, BackendCall::Renew(_)), "{what:?}");
         let asked = story.now;
-        let extended = Renewed::Extended {
+        let extended = RenewResponse::Extended {
             wanted: None,
             token: None,
             valid_for: Some(Duration::from_secs(kept)),
         };
-        story.answer(call, CallAnswer::Renew(Ok(extended)));
+        story.answer(call, CallResponse::Renew(Ok(extended)));
         assert_eq!(deadline(&story).instant(), after(asked, believed));
     }
 }
@@ -266,36 +289,41 @@ fn a_hold_is_believed_no_longer_than_the_server_keeps_it() {
 /// The server keeps the hold for a tenth of the ttl, which no renewal changes.
 #[test]
 fn a_hold_that_is_kept_for_less_than_the_ttl_serves_leases_without_a_renewal_each() {
-    let mut story = Story::new(Order::Fifo);
-    story.acquire(Mode::Exclusive, 0, Renew::Auto);
+    let mut story = Story::new(QueueOrder::Fifo);
+    story.acquire(LockMode::Exclusive, 0, RenewMode::Auto);
     let (call, _) = story.call();
     let valid_for = Some(Duration::from_secs(1));
-    let granted = Granted {
+    let granted = HoldGrant {
         token: BackendToken::MIN,
         previous: None,
         session: 0,
         valid_for,
         wanted: None,
     };
-    story.answer(call, CallAnswer::Acquire(Ok(Acquired::Granted(granted))));
+    story.answer(
+        call,
+        CallResponse::Acquire(Ok(AcquireResponse::Granted(granted))),
+    );
     story.grant();
-    let (call, what) = story.after(400).on(Event::Tick).call();
-    assert!(matches!(what, Call::Renew(_)), "{what:?}");
+    let (call, what) = story.after(400).on(SlotEvent::Tick).call();
+    assert!(matches!(what, BackendCall::Renew(_)), "{what:?}");
     let error = BackendError::timeout();
-    story.after(50).answer(call, CallAnswer::Renew(Err(error)));
+    story
+        .after(50)
+        .answer(call, CallResponse::Renew(Err(error)));
     // Another try must fit into what is left.
-    let (call, what) = story.after(200).on(Event::Tick).call();
-    assert!(matches!(what, Call::Renew(_)), "{what:?}");
-    let extended = Renewed::Extended {
+    let (call, what) = story.after(200).on(SlotEvent::Tick).call();
+    assert!(matches!(what, BackendCall::Renew(_)), "{what:?}");
+    let extended = RenewResponse::Extended {
         wanted: None,
         token: None,
         valid_for,
     };
-    story.answer(call, CallAnswer::Renew(Ok(extended)));
+    story.answer(call, CallResponse::Renew(Ok(extended)));
     assert!(
         !story
             .actions
             .iter()
-            .any(|action| matches!(action, Action::Call { .. }))
+            .any(|action| matches!(action, SlotAction::Call { .. }))
     );
 }

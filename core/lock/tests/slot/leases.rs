@@ -4,17 +4,17 @@ use std::{sync::Arc, time::Duration};
 
 use pawl_lock::{
     BackendError, BackendToken, Instant, LossReason, Ttl,
-    backend::{Acquired, Granted, Renewed},
-    lease::{LeaseRef, LeaseState, Mode, Order, Renew},
-    slot::{Action, Call, CallAnswer, Event, LeaseChange, RenewId, Terms},
+    backend::{AcquireResponse, HoldGrant, RenewResponse},
+    lease::{LeaseRef, LeaseState, LockMode, QueueOrder, RenewMode},
+    slot::{BackendCall, CallResponse, LeaseChange, RenewId, SlotAction, SlotConfig, SlotEvent},
 };
 
 use crate::story::{Story, granted, terms, wanted};
 
 #[test]
 fn the_deadline_counts_from_before_the_call() {
-    let mut story = Story::new(Order::Fifo);
-    story.acquire(Mode::Exclusive, 0, Renew::Manual);
+    let mut story = Story::new(QueueOrder::Fifo);
+    story.acquire(LockMode::Exclusive, 0, RenewMode::Manual);
     let (call, _) = story.call();
     let asked = story.now;
     story.after(1_500).answer(call, granted(7, None));
@@ -28,10 +28,10 @@ fn the_deadline_counts_from_before_the_call() {
 #[test]
 fn a_pause_beyond_the_deadline_is_answered_with_lost_whatever_comes_first() {
     for event in [
-        Event::Tick,
-        Event::Touch(LeaseRef(1)),
-        Event::Turn,
-        Event::Wanted(wanted(0)),
+        SlotEvent::Tick,
+        SlotEvent::Touch(LeaseRef(1)),
+        SlotEvent::MayBeFree,
+        SlotEvent::Wanted(wanted(0)),
     ] {
         let (mut story, lease) = Story::held(7);
         assert_eq!(
@@ -50,7 +50,7 @@ fn a_pause_beyond_the_deadline_is_answered_with_lost_whatever_comes_first() {
         assert!(
             matches!(
                 first,
-                Action::Lease {
+                SlotAction::LeaseChanged {
                     change: LeaseChange::Lost(LossReason::Expired),
                     ..
                 }
@@ -64,11 +64,11 @@ fn a_pause_beyond_the_deadline_is_answered_with_lost_whatever_comes_first() {
 #[test]
 fn a_renewal_that_says_not_owner_loses_the_lease() {
     let (mut story, lease) = Story::held(7);
-    let (call, _) = story.after(3_400).on(Event::Tick).call();
-    story.answer(call, CallAnswer::Renew(Ok(Renewed::NotOwner)));
+    let (call, _) = story.after(3_400).on(SlotEvent::Tick).call();
+    story.answer(call, CallResponse::Renew(Ok(RenewResponse::NotOwner)));
     assert!(story.actions.iter().any(|action| matches!(
         action,
-        Action::Lease { change: LeaseChange::Lost(LossReason::NotOwner), lease: lost } if *lost == lease
+        SlotAction::LeaseChanged { change: LeaseChange::Lost(LossReason::NotOwner), lease: lost } if *lost == lease
     )));
     assert!(story.slot.is_idle());
 }
@@ -76,19 +76,19 @@ fn a_renewal_that_says_not_owner_loses_the_lease() {
 #[test]
 fn a_silent_backend_makes_a_lease_uncertain_and_an_answer_makes_it_held() {
     let (mut story, lease) = Story::held(7);
-    let (call, _) = story.after(3_400).on(Event::Tick).call();
+    let (call, _) = story.after(3_400).on(SlotEvent::Tick).call();
     story
         .after(2_000)
-        .answer(call, CallAnswer::Renew(Err(BackendError::timeout())));
+        .answer(call, CallResponse::Renew(Err(BackendError::timeout())));
     assert_eq!(
         story.slot.lease(story.now, lease).unwrap().state,
         LeaseState::Uncertain
     );
-    let (call, _) = story.after(1_700).on(Event::Tick).call();
+    let (call, _) = story.after(1_700).on(SlotEvent::Tick).call();
     let asked = story.now;
     story.answer(
         call,
-        CallAnswer::Renew(Ok(Renewed::Extended {
+        CallResponse::Renew(Ok(RenewResponse::Extended {
             wanted: None,
             token: None,
             valid_for: None,
@@ -101,8 +101,8 @@ fn a_silent_backend_makes_a_lease_uncertain_and_an_answer_makes_it_held() {
 
 #[test]
 fn a_manually_renewed_lease_ends_with_its_own_ttl() {
-    let mut story = Story::new(Order::Fifo);
-    story.acquire(Mode::Exclusive, 0, Renew::Manual);
+    let mut story = Story::new(QueueOrder::Fifo);
+    story.acquire(LockMode::Exclusive, 0, RenewMode::Manual);
     let (call, _) = story.call();
     story.answer(call, granted(7, None));
     let lease = story.grant().lease;
@@ -111,10 +111,10 @@ fn a_manually_renewed_lease_ends_with_its_own_ttl() {
         story.slot.lease(story.now, lease).unwrap().state,
         LeaseState::Held
     );
-    story.after(1).on(Event::Tick);
-    let is_lost = |action: &Action| {
+    story.after(1).on(SlotEvent::Tick);
+    let is_lost = |action: &SlotAction| {
         let change = LeaseChange::Lost(LossReason::NotRenewed);
-        matches!(action, Action::Lease { change: found, .. } if *found == change)
+        matches!(action, SlotAction::LeaseChanged { change: found, .. } if *found == change)
     };
     assert!(story.actions.iter().any(is_lost), "{:?}", story.actions);
 }
@@ -122,25 +122,25 @@ fn a_manually_renewed_lease_ends_with_its_own_ttl() {
 /// Answers each renewal of the hold with success, for `millis`.
 fn renewed_for(story: &mut Story, millis: u64) {
     for _ in 0..millis / 100 {
-        story.after(100).on(Event::Tick);
+        story.after(100).on(SlotEvent::Tick);
         let calls: Vec<_> = story
             .actions
-            .extract_if(.., |action| matches!(action, Action::Call { .. }))
+            .extract_if(.., |action| matches!(action, SlotAction::Call { .. }))
             .collect();
         for action in calls {
-            if let Action::Call {
+            if let SlotAction::Call {
                 id,
-                call: Call::Renew(_),
+                call: BackendCall::Renew(_),
                 ..
             } = action
             {
                 let (wanted, token) = (None, None);
-                let extended = Renewed::Extended {
+                let extended = RenewResponse::Extended {
                     wanted,
                     token,
                     valid_for: None,
                 };
-                story.answer(id, CallAnswer::Renew(Ok(extended)));
+                story.answer(id, CallResponse::Renew(Ok(extended)));
             }
         }
     }
@@ -152,7 +152,7 @@ fn a_lease_whose_connection_was_reset_lives_to_its_ttl_unless_its_owner_gives_a_
         let (mut story, lease) = Story::held(7);
         renewed_for(&mut story, 20_000);
         let since = story.now;
-        story.on(Event::Orphaned { lease, since });
+        story.on(SlotEvent::Orphaned { lease, since });
         renewed_for(&mut story, 9_700);
         let view = story.slot.lease(story.now, lease).unwrap();
         assert_eq!(
@@ -160,15 +160,15 @@ fn a_lease_whose_connection_was_reset_lives_to_its_ttl_unless_its_owner_gives_a_
             LeaseState::Held,
             "the lease lasts until the expiry that its owner received"
         );
-        assert!(view.deadline.left(story.now) <= Duration::from_millis(198));
+        assert!(view.deadline.remaining(story.now) <= Duration::from_millis(198));
         if is_alive {
-            story.on(Event::Touch(lease));
+            story.on(SlotEvent::Touch(lease));
         }
         renewed_for(&mut story, 30_000);
         assert_eq!(story.slot.lease(story.now, lease).is_some(), is_alive);
         let reason = LossReason::NotRenewed;
         let is_lost = story.actions.iter().any(|action| {
-            matches!(action, Action::Lease { change, .. } if *change == LeaseChange::Lost(reason))
+            matches!(action, SlotAction::LeaseChanged { change, .. } if *change == LeaseChange::Lost(reason))
         });
         assert_eq!(is_lost, !is_alive);
     }
@@ -179,19 +179,19 @@ fn a_lease_that_was_used_since_its_owner_can_have_died_goes_on() {
     let (mut story, lease) = Story::held(7);
     let granted = story.now;
     renewed_for(&mut story, 5_000);
-    story.on(Event::Touch(lease));
+    story.on(SlotEvent::Touch(lease));
     let touched = story.now;
-    story.on(Event::Orphaned {
+    story.on(SlotEvent::Orphaned {
         lease,
         since: granted,
     });
     renewed_for(&mut story, 30_000);
     assert!(story.slot.lease(story.now, lease).is_some());
     let since = touched.saturating_add(Duration::from_secs(1));
-    story.on(Event::Orphaned { lease, since });
+    story.on(SlotEvent::Orphaned { lease, since });
     renewed_for(&mut story, 9_000);
     // The same news again moves nothing.
-    story.on(Event::Orphaned { lease, since });
+    story.on(SlotEvent::Orphaned { lease, since });
     renewed_for(&mut story, 1_500);
     assert!(story.slot.lease(story.now, lease).is_none());
 }
@@ -200,16 +200,16 @@ fn a_lease_that_was_used_since_its_owner_can_have_died_goes_on() {
 fn max_hold_ends_a_lease_that_is_renewed_for_ever() {
     let (mut story, lease) = Story::held(7);
     for _ in 0..400 {
-        story.after(3_000).on(Event::Tick);
-        if let Some(Action::Call {
+        story.after(3_000).on(SlotEvent::Tick);
+        if let Some(SlotAction::Call {
             id,
-            call: Call::Renew(_),
+            call: BackendCall::Renew(_),
             ..
         }) = story.actions.pop()
         {
             story.answer(
                 id,
-                CallAnswer::Renew(Ok(Renewed::Extended {
+                CallResponse::Renew(Ok(RenewResponse::Extended {
                     wanted: None,
                     token: None,
                     valid_for: None,
@@ -228,36 +228,39 @@ fn max_hold_ends_a_lease_that_is_renewed_for_ever() {
 fn a_lease_of_a_lost_session_is_uncertain_until_a_renewal_confirms_it() {
     for (answer, expected) in [
         (
-            Renewed::Extended {
+            RenewResponse::Extended {
                 wanted: None,
                 token: None,
                 valid_for: None,
             },
             None,
         ),
-        (Renewed::NotOwner, Some(LossReason::SessionLost)),
+        (RenewResponse::NotOwner, Some(LossReason::SessionLost)),
     ] {
-        let mut story = Story::new(Order::Fifo);
-        story.acquire(Mode::Exclusive, 0, Renew::Auto);
+        let mut story = Story::new(QueueOrder::Fifo);
+        story.acquire(LockMode::Exclusive, 0, RenewMode::Auto);
         let (call, _) = story.call();
-        let granted = Granted {
+        let granted = HoldGrant {
             token: BackendToken::MIN,
             previous: None,
             session: 4,
             wanted: None,
             valid_for: None,
         };
-        story.answer(call, CallAnswer::Acquire(Ok(Acquired::Granted(granted))));
+        story.answer(
+            call,
+            CallResponse::Acquire(Ok(AcquireResponse::Granted(granted))),
+        );
         let lease = story.grant().lease;
-        story.on(Event::SessionLost { session: 3 }).no_call();
-        story.after(10).on(Event::SessionLost { session: 4 });
+        story.on(SlotEvent::SessionLost { session: 3 }).no_call();
+        story.after(10).on(SlotEvent::SessionLost { session: 4 });
         let state = story.slot.lease(story.now, lease).unwrap().state;
         assert_eq!(state, LeaseState::Uncertain);
         let (call, what) = story.call();
-        assert!(matches!(what, Call::Renew(_)), "{what:?}");
-        story.after(2).answer(call, CallAnswer::Renew(Ok(answer)));
+        assert!(matches!(what, BackendCall::Renew(_)), "{what:?}");
+        story.after(2).answer(call, CallResponse::Renew(Ok(answer)));
         let lost = story.actions.iter().find_map(|action| match action {
-            Action::Lease {
+            SlotAction::LeaseChanged {
                 change: LeaseChange::Lost(reason),
                 ..
             } => Some(*reason),
@@ -274,40 +277,40 @@ fn a_lease_of_a_lost_session_is_uncertain_until_a_renewal_confirms_it() {
 
 #[test]
 fn no_renewal_and_no_stream_end_moves_the_promised_expiry_back() {
-    let mut story = Story::new(Order::Fifo);
-    story.acquire(Mode::Exclusive, 0, Renew::Manual);
+    let mut story = Story::new(QueueOrder::Fifo);
+    story.acquire(LockMode::Exclusive, 0, RenewMode::Manual);
     let (call, _) = story.call();
     story.answer(call, granted(7, None));
     let grant = story.grant();
     let ttl = Some(Ttl::try_new(Duration::from_secs(1)).unwrap());
     let (id, lease) = (RenewId(1), grant.lease);
-    story.after(100).on(Event::Renew { lease, id, ttl });
+    story.after(100).on(SlotEvent::Renew { lease, id, ttl });
     let renewed = story.actions.iter().find_map(|action| match action {
-        Action::RenewAnswer { result, .. } => Some(*result.as_ref().unwrap()),
+        SlotAction::RenewFinished { result, .. } => Some(*result.as_ref().unwrap()),
         _ => None,
     });
     assert!(renewed.unwrap() >= grant.deadline);
-    story.after(5_000).on(Event::Tick);
+    story.after(5_000).on(SlotEvent::Tick);
     let state = story.slot.lease(story.now, lease).map(|view| view.state);
     assert_eq!(state, Some(LeaseState::Held));
 
-    let idle = Terms {
+    let idle = SlotConfig {
         idle: Some(Duration::from_secs(2)),
         ..terms(Duration::ZERO)
     };
-    let mut story = Story::new(Order::Fifo);
-    story.on(Event::Terms(Arc::new(idle)));
-    story.acquire(Mode::Exclusive, 0, Renew::Auto);
+    let mut story = Story::new(QueueOrder::Fifo);
+    story.on(SlotEvent::Reconfigure(Arc::new(idle)));
+    story.acquire(LockMode::Exclusive, 0, RenewMode::Auto);
     let (call, _) = story.call();
     story.answer(call, granted(7, None));
     let lease = story.grant().lease;
-    story.on(Event::Attach {
+    story.on(SlotEvent::Attach {
         lease,
         is_attached: true,
     });
     let promised = story.slot.lease(story.now, lease).unwrap().deadline;
-    story.slot.record_promise(lease, promised);
-    story.after(100).on(Event::Attach {
+    story.slot.record_reported_expiry(lease, promised);
+    story.after(100).on(SlotEvent::Attach {
         lease,
         is_attached: false,
     });
@@ -321,12 +324,12 @@ fn no_renewal_and_no_stream_end_moves_the_promised_expiry_back() {
 /// After the loss of the key at the backend, the owner would otherwise learn of it only when its own renewal needs a call.
 #[test]
 fn the_hold_of_a_manually_renewed_lease_is_confirmed_each_third_of_the_ttl() {
-    let mut story = Story::new(Order::Fifo);
-    story.acquire(Mode::Exclusive, 0, Renew::Manual);
+    let mut story = Story::new(QueueOrder::Fifo);
+    story.acquire(LockMode::Exclusive, 0, RenewMode::Manual);
     let (call, _) = story.call();
     story.answer(call, granted(7, None));
     let lease = story.grant().lease;
-    let (call, _) = story.after(3_400).on(Event::Tick).call();
-    story.answer(call, CallAnswer::Renew(Ok(Renewed::NotOwner)));
+    let (call, _) = story.after(3_400).on(SlotEvent::Tick).call();
+    story.answer(call, CallResponse::Renew(Ok(RenewResponse::NotOwner)));
     assert_eq!(story.slot.lease(story.now, lease), None);
 }

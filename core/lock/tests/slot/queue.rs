@@ -4,66 +4,75 @@ use std::time::Duration;
 
 use pawl_lock::{
     Deadline, HoldId,
-    backend::{Acquired, Attempt, Busy},
-    lease::{Mode, Order, Renew},
-    slot::{Action, Call, CallAnswer, Event},
+    backend::{AcquireRequest, AcquireResponse, BusyInfo},
+    lease::{LockMode, QueueOrder, RenewMode},
+    slot::{BackendCall, CallResponse, SlotAction, SlotEvent},
 };
 
 use crate::story::{Story, granted, wanted};
 
 #[test]
 fn local_waiters_of_a_lost_hold_are_queued_before_other_sidecars_are_notified() {
-    let mut story = Story::new(Order::Fifo);
-    story.acquire(Mode::Exclusive, 0, Renew::Manual);
+    let mut story = Story::new(QueueOrder::Fifo);
+    story.acquire(LockMode::Exclusive, 0, RenewMode::Manual);
     let (call, _) = story.call();
     story.answer(call, granted(7, None));
     story.grant();
     story
         .after(1_000)
-        .acquire(Mode::Exclusive, 60_000, Renew::Auto);
-    story.after(8_898).on(Event::Tick);
-    let Call::Release(release) = story.call().1 else {
+        .acquire(LockMode::Exclusive, 60_000, RenewMode::Auto);
+    story.after(8_898).on(SlotEvent::Tick);
+    let BackendCall::Release(release) = story.call().1 else {
         panic!("a release")
     };
-    let place = release.next.and_then(|next| next.place).expect("a place");
+    let place = release
+        .next
+        .and_then(|next| next.queue_entry)
+        .expect("a place");
     assert_eq!(place.age, Duration::from_millis(8_898));
 }
 
 #[test]
 fn a_hold_that_is_about_to_expire_is_released_with_the_next_attempt_and_not_renewed() {
-    let mut story = Story::new(Order::Fifo);
-    story.acquire(Mode::Exclusive, 0, Renew::Manual);
+    let mut story = Story::new(QueueOrder::Fifo);
+    story.acquire(LockMode::Exclusive, 0, RenewMode::Manual);
     let (call, _) = story.call();
     story.answer(call, granted(7, None));
     let lease = story.grant().lease;
     story
         .after(1_000)
-        .acquire(Mode::Exclusive, 60_000, Renew::Auto);
+        .acquire(LockMode::Exclusive, 60_000, RenewMode::Auto);
     // The hold expires in 98 ms. A renewal could be answered after that deadline, and the waiter would have no place in
     // the queue by then.
     story.after(8_800).release(lease);
-    let Call::Release(release) = story.call().1 else {
+    let BackendCall::Release(release) = story.call().1 else {
         panic!("a release")
     };
-    let place = release.next.and_then(|next| next.place).expect("a place");
+    let place = release
+        .next
+        .and_then(|next| next.queue_entry)
+        .expect("a place");
     assert_eq!(place.age, Duration::from_millis(8_800));
 }
 
 #[test]
 fn the_call_for_a_waiter_that_times_out_queues_the_one_behind_it() {
     let (mut story, lease) = Story::held(7);
-    story.acquire(Mode::Exclusive, 500, Renew::Auto);
-    story.on(Event::Wanted(wanted(0)));
+    story.acquire(LockMode::Exclusive, 500, RenewMode::Auto);
+    story.on(SlotEvent::Wanted(wanted(0)));
     story
         .after(100)
-        .acquire(Mode::Exclusive, 60_000, Renew::Auto);
+        .acquire(LockMode::Exclusive, 60_000, RenewMode::Auto);
     // The first waiter times out at the same instant at which the hold is released for the remote waiter.
-    story.on(Event::Wanted(wanted(200)));
+    story.on(SlotEvent::Wanted(wanted(200)));
     story.after(400).release(lease);
-    let Call::Release(release) = story.call().1 else {
+    let BackendCall::Release(release) = story.call().1 else {
         panic!("a release")
     };
-    let place = release.next.and_then(|next| next.place).expect("a place");
+    let place = release
+        .next
+        .and_then(|next| next.queue_entry)
+        .expect("a place");
     assert_eq!(
         place.age,
         Duration::from_millis(400),
@@ -73,46 +82,46 @@ fn the_call_for_a_waiter_that_times_out_queues_the_one_behind_it() {
 
 #[test]
 fn a_waiter_that_left_gets_nothing_and_the_hold_is_released_at_once() {
-    let mut story = Story::new(Order::Fifo);
-    let waiter = story.acquire(Mode::Exclusive, 5_000, Renew::Auto);
+    let mut story = Story::new(QueueOrder::Fifo);
+    let waiter = story.acquire(LockMode::Exclusive, 5_000, RenewMode::Auto);
     let (call, _) = story.call();
-    story.on(Event::Cancel(waiter)).no_call();
+    story.on(SlotEvent::Cancel(waiter)).no_call();
     story.after(3).answer(call, granted(7, None));
     assert!(
         !story
             .actions
             .iter()
-            .any(|action| matches!(action, Action::Grant { .. }))
+            .any(|action| matches!(action, SlotAction::Grant { .. }))
     );
     assert!(
-        matches!(story.call().1, Call::Release(_)),
+        matches!(story.call().1, BackendCall::Release(_)),
         "not retained, because no caller here used it"
     );
 }
 
 #[test]
 fn a_waiter_that_left_the_queue_gives_up_its_place() {
-    let mut story = Story::new(Order::Fifo);
-    let waiter = story.acquire(Mode::Exclusive, 5_000, Renew::Auto);
+    let mut story = Story::new(QueueOrder::Fifo);
+    let waiter = story.acquire(LockMode::Exclusive, 5_000, RenewMode::Auto);
     let (call, _) = story.call();
     story.answer(
         call,
-        CallAnswer::Acquire(Ok(Acquired::Busy(Busy::default()))),
+        CallResponse::Acquire(Ok(AcquireResponse::Busy(BusyInfo::default()))),
     );
-    story.on(Event::Cancel(waiter));
-    assert!(matches!(story.call().1, Call::Abandon(_)));
+    story.on(SlotEvent::Cancel(waiter));
+    assert!(matches!(story.call().1, BackendCall::Abandon(_)));
 }
 
 #[test]
 fn local_waiters_may_pass_a_remote_one_sixteen_times_under_any() {
-    let mut story = Story::new(Order::Any);
-    story.acquire(Mode::Exclusive, 0, Renew::Auto);
+    let mut story = Story::new(QueueOrder::Any);
+    story.acquire(LockMode::Exclusive, 0, RenewMode::Auto);
     let (call, _) = story.call();
     story.answer(call, granted(7, None));
     let mut lease = story.grant().lease;
-    story.after(1).on(Event::Wanted(wanted(0)));
+    story.after(1).on(SlotEvent::Wanted(wanted(0)));
     for _ in 0..100 {
-        story.acquire(Mode::Exclusive, 60_000, Renew::Auto);
+        story.acquire(LockMode::Exclusive, 60_000, RenewMode::Auto);
     }
     let mut passed = 0;
     loop {
@@ -120,7 +129,7 @@ fn local_waiters_may_pass_a_remote_one_sixteen_times_under_any() {
         if story
             .actions
             .iter()
-            .any(|action| matches!(action, Action::Call { .. }))
+            .any(|action| matches!(action, SlotAction::Call { .. }))
         {
             break;
         }
@@ -128,13 +137,13 @@ fn local_waiters_may_pass_a_remote_one_sixteen_times_under_any() {
         passed += 1;
     }
     assert_eq!(passed, 16);
-    let (_, Call::Release(request)) = story.call() else {
+    let (_, BackendCall::Release(request)) = story.call() else {
         panic!("a release")
     };
     let order = request.next.map(|next| next.order);
     assert_eq!(
         order,
-        Some(Order::Fifo),
+        Some(QueueOrder::Fifo),
         "the next attempt must not overtake remote waiters, or there would be no bound"
     );
 }
@@ -143,68 +152,71 @@ fn local_waiters_may_pass_a_remote_one_sixteen_times_under_any() {
 fn under_fifo_an_older_remote_waiter_goes_first_and_a_younger_one_does_not() {
     let (mut story, lease) = Story::held(7);
     story.after(100);
-    story.acquire(Mode::Exclusive, 60_000, Renew::Auto);
+    story.acquire(LockMode::Exclusive, 60_000, RenewMode::Auto);
     story
         .after(100)
-        .on(Event::Wanted(wanted(50)))
+        .on(SlotEvent::Wanted(wanted(50)))
         .release(lease);
     let lease = story.grant().lease;
-    story.acquire(Mode::Exclusive, 60_000, Renew::Auto);
-    story.on(Event::Wanted(wanted(300))).release(lease);
-    let (_, Call::Release(request)) = story.call() else {
+    story.acquire(LockMode::Exclusive, 60_000, RenewMode::Auto);
+    story.on(SlotEvent::Wanted(wanted(300))).release(lease);
+    let (_, BackendCall::Release(request)) = story.call() else {
         panic!("a release")
     };
-    let place = request.next.and_then(|next| next.place).unwrap();
+    let place = request.next.and_then(|next| next.queue_entry).unwrap();
     assert_eq!(place.age, Duration::ZERO, "dated by its own arrival");
 }
 
 #[test]
 fn a_slow_grant_lets_no_later_local_waiter_overtake_a_remote_one() {
-    let mut story = Story::new(Order::Fifo);
-    story.acquire(Mode::Exclusive, 60_000, Renew::Auto);
+    let mut story = Story::new(QueueOrder::Fifo);
+    story.acquire(LockMode::Exclusive, 60_000, RenewMode::Auto);
     let (call, _) = story.call();
     story
         .after(20)
-        .acquire(Mode::Exclusive, 60_000, Renew::Auto);
+        .acquire(LockMode::Exclusive, 60_000, RenewMode::Auto);
     // The backend granted the key 5 ms after the call, when the remote waiter was 1 ms old. The answer arrives 75 ms
     // later.
     story.after(80).answer(call, granted(7, Some(wanted(1))));
     let lease = story.grant().lease;
     story.release(lease);
-    let Call::Release(release) = story.call().1 else {
+    let BackendCall::Release(release) = story.call().1 else {
         panic!("a release")
     };
     let next = release
         .next
         .expect("the backend decides which waiter is first");
-    assert_eq!(next.place.expect("a place").age, Duration::from_millis(80));
+    assert_eq!(
+        next.queue_entry.expect("a place").age,
+        Duration::from_millis(80)
+    );
 }
 
 /// A slot whose only waiter has a place in the queue, and the request that wrote the place.
-fn queued() -> (Story, Attempt) {
-    let mut story = Story::new(Order::Fifo);
-    story.acquire(Mode::Exclusive, 60_000, Renew::Auto);
-    let (call, Call::Acquire(request)) = story.call() else {
+fn queued() -> (Story, AcquireRequest) {
+    let mut story = Story::new(QueueOrder::Fifo);
+    story.acquire(LockMode::Exclusive, 60_000, RenewMode::Auto);
+    let (call, BackendCall::Acquire(request)) = story.call() else {
         panic!("an acquire")
     };
     story
         .after(1)
         .answer(
             call,
-            CallAnswer::Acquire(Ok(Acquired::Busy(Busy::default()))),
+            CallResponse::Acquire(Ok(AcquireResponse::Busy(BusyInfo::default()))),
         )
         .no_call();
     (story, request)
 }
 
 /// The backend grants the key to the place, after the attempt's request of this number.
-fn granted_to(hold: HoldId, request: u32) -> Event {
-    let CallAnswer::Acquire(Ok(Acquired::Granted(granted))) = granted(7, None) else {
+fn granted_to(hold: HoldId, request: u32) -> SlotEvent {
+    let CallResponse::Acquire(Ok(AcquireResponse::Granted(granted))) = granted(7, None) else {
         panic!("a grant")
     };
-    Event::Granted {
+    SlotEvent::Granted {
         hold,
-        request,
+        sequence: request,
         granted,
     }
 }
@@ -227,58 +239,58 @@ fn a_key_that_is_granted_to_the_place_needs_no_call() {
 fn a_grant_that_a_later_request_may_have_overtaken_is_read_back() {
     // The notification belongs to an earlier request: that hold may have ended.
     let (mut story, asked) = queued();
-    story.after(1_000).on(Event::Turn);
-    let (call, Call::Acquire(again)) = story.call() else {
+    story.after(1_000).on(SlotEvent::MayBeFree);
+    let (call, BackendCall::Acquire(again)) = story.call() else {
         panic!("an acquire")
     };
-    assert_eq!(again.place.map(|place| place.request), Some(1));
+    assert_eq!(again.queue_entry.map(|place| place.sequence), Some(1));
     story.on(granted_to(asked.hold, 0)).no_call();
     story.answer(
         call,
-        CallAnswer::Acquire(Ok(Acquired::Busy(Busy::default()))),
+        CallResponse::Acquire(Ok(AcquireResponse::Busy(BusyInfo::default()))),
     );
     let (call, _) = story.call();
     story.answer(
         call,
-        CallAnswer::Acquire(Ok(Acquired::Busy(Busy::default()))),
+        CallResponse::Acquire(Ok(AcquireResponse::Busy(BusyInfo::default()))),
     );
     story.on(granted_to(asked.hold, 1));
-    assert!(matches!(story.call().1, Call::Acquire(request) if request.hold == asked.hold));
+    assert!(matches!(story.call().1, BackendCall::Acquire(request) if request.hold == asked.hold));
     // More than half of the ttl has passed since the request.
     let (mut story, asked) = queued();
     story.after(5_500).on(granted_to(asked.hold, 0));
-    assert!(matches!(story.call().1, Call::Acquire(request) if request.hold == asked.hold));
+    assert!(matches!(story.call().1, BackendCall::Acquire(request) if request.hold == asked.hold));
     assert!(
-        !(story.actions.iter()).any(|action| matches!(action, Action::Grant { .. })),
+        !(story.actions.iter()).any(|action| matches!(action, SlotAction::Grant { .. })),
         "no lease before the answer"
     );
 }
 
 #[test]
 fn a_waiter_does_not_inherit_the_place_of_one_that_left() {
-    let mut story = Story::new(Order::Fifo);
-    let first = story.acquire(Mode::Exclusive, 60_000, Renew::Auto);
-    let (call, Call::Acquire(old)) = story.call() else {
+    let mut story = Story::new(QueueOrder::Fifo);
+    let first = story.acquire(LockMode::Exclusive, 60_000, RenewMode::Auto);
+    let (call, BackendCall::Acquire(old)) = story.call() else {
         panic!("an acquire")
     };
     story.answer(
         call,
-        CallAnswer::Acquire(Ok(Acquired::Busy(Busy::default()))),
+        CallResponse::Acquire(Ok(AcquireResponse::Busy(BusyInfo::default()))),
     );
     story
         .after(200)
-        .acquire(Mode::Exclusive, 60_000, Renew::Auto);
-    story.after(100).on(Event::Cancel(first));
-    let (call, Call::Abandon(_)) = story.call() else {
+        .acquire(LockMode::Exclusive, 60_000, RenewMode::Auto);
+    story.after(100).on(SlotEvent::Cancel(first));
+    let (call, BackendCall::Abandon(_)) = story.call() else {
         panic!("the place stays")
     };
     story.answer(
         call,
-        CallAnswer::Abandon(Ok(pawl_lock::backend::Abandoned::Settled)),
+        CallResponse::Abandon(Ok(pawl_lock::backend::AbandonResponse::Settled)),
     );
-    let (_, Call::Acquire(new)) = story.call() else {
+    let (_, BackendCall::Acquire(new)) = story.call() else {
         panic!("an acquire")
     };
     assert_ne!(new.hold, old.hold);
-    assert_eq!(new.place.unwrap().age, Duration::from_millis(100));
+    assert_eq!(new.queue_entry.unwrap().age, Duration::from_millis(100));
 }

@@ -2,14 +2,14 @@
 
 use pawl_lock::{
     BackendError, LossReason,
-    backend::Renewed,
-    lease::{LeaseRef, Mode, Renew},
-    slot::{Action, Call, CallAnswer, Confirmation, Event},
+    backend::RenewResponse,
+    lease::{LeaseRef, LockMode, RenewMode},
+    slot::{BackendCall, CallResponse, ReleaseConfirmation, SlotAction, SlotEvent},
 };
 
 use crate::story::{Story, granted};
 
-const EXTENDED: Renewed = Renewed::Extended {
+const EXTENDED: RenewResponse = RenewResponse::Extended {
     wanted: None,
     token: None,
     valid_for: None,
@@ -17,34 +17,37 @@ const EXTENDED: Renewed = Renewed::Extended {
 
 impl Story {
     fn release_confirmed(&mut self, lease: LeaseRef) -> &mut Self {
-        self.on(Event::Release {
+        self.on(SlotEvent::Release {
             lease,
             confirm: true,
         })
     }
 
     /// Answers the renewal that must be the only call.
-    fn renewed(&mut self, answer: Result<Renewed, BackendError>) {
+    fn renewed(&mut self, answer: Result<RenewResponse, BackendError>) {
         let (call, what) = self.call();
         assert!(
-            matches!(&what, Call::Renew(request) if request.is_confirming),
+            matches!(&what, BackendCall::Renew(request) if request.is_confirming),
             "{what:?}"
         );
-        self.answer(call, CallAnswer::Renew(answer));
+        self.answer(call, CallResponse::Renew(answer));
     }
 
     fn wake(&mut self) {
         self.now = self.now.max(self.slot.next_wake().unwrap());
-        self.on(Event::Tick);
+        self.on(SlotEvent::Tick);
     }
 
     /// Removes the backend's answers about released leases from the actions.
-    fn confirmed(&mut self) -> Vec<(LeaseRef, Confirmation)> {
+    fn confirmed(&mut self) -> Vec<(LeaseRef, ReleaseConfirmation)> {
         let answers = self
             .actions
-            .extract_if(.., |action| matches!(action, Action::Confirmed { .. }));
+            .extract_if(.., |action| matches!(action, SlotAction::Confirmed { .. }));
         let answers = answers.filter_map(|action| match action {
-            Action::Confirmed { lease, answer } => Some((lease, answer)),
+            SlotAction::Confirmed {
+                lease,
+                result: answer,
+            } => Some((lease, answer)),
             _ => None,
         });
         answers.collect()
@@ -54,14 +57,14 @@ impl Story {
 #[test]
 fn a_hold_that_is_gone_goes_to_no_local_waiter() {
     let (mut story, lease) = Story::held(7);
-    story.acquire(Mode::Exclusive, 5_000, Renew::Auto);
+    story.acquire(LockMode::Exclusive, 5_000, RenewMode::Auto);
     story
         .after(10)
         .release_confirmed(lease)
-        .renewed(Ok(Renewed::NotOwner));
+        .renewed(Ok(RenewResponse::NotOwner));
     assert!(matches!(
         story.confirmed()[..],
-        [(_, Confirmation::Lost(LossReason::NotOwner))]
+        [(_, ReleaseConfirmation::Lost(LossReason::NotOwner))]
     ));
     let (call, _) = story.call();
     story.answer(call, granted(9, None));
@@ -71,12 +74,12 @@ fn a_hold_that_is_gone_goes_to_no_local_waiter() {
 #[test]
 fn a_hold_with_other_leases_is_renewed_to_confirm_the_release_of_one() {
     for is_owner in [true, false] {
-        let mut story = Story::new(pawl_lock::lease::Order::Fifo);
-        story.acquire(Mode::Shared, 0, Renew::Auto);
+        let mut story = Story::new(pawl_lock::lease::QueueOrder::Fifo);
+        story.acquire(LockMode::Shared, 0, RenewMode::Auto);
         let (call, _) = story.call();
         story.answer(call, granted(7, None));
         let first = story.grant().lease;
-        story.acquire(Mode::Shared, 0, Renew::Auto);
+        story.acquire(LockMode::Shared, 0, RenewMode::Auto);
         let second = story.grant().lease;
         story.after(10).release_confirmed(first);
         assert!(
@@ -84,17 +87,18 @@ fn a_hold_with_other_leases_is_renewed_to_confirm_the_release_of_one() {
             "the backend was not asked yet"
         );
         let (call, what) = story.call();
-        assert!(matches!(what, Call::Renew(_)), "{what:?}");
+        assert!(matches!(what, BackendCall::Renew(_)), "{what:?}");
         let answer = if is_owner {
             EXTENDED
         } else {
-            Renewed::NotOwner
+            RenewResponse::NotOwner
         };
-        story.answer(call, CallAnswer::Renew(Ok(answer)));
+        story.answer(call, CallResponse::Renew(Ok(answer)));
         let confirmed = story.confirmed();
         assert!(matches!(
             (&confirmed[..], is_owner),
-            ([(_, Confirmation::Released)], true) | ([(_, Confirmation::Lost(_))], false)
+            ([(_, ReleaseConfirmation::Released)], true)
+                | ([(_, ReleaseConfirmation::Lost(_))], false)
         ));
         let is_held = story.slot.lease(story.now, second).is_some();
         assert_eq!(is_held, is_owner);
@@ -103,38 +107,38 @@ fn a_hold_with_other_leases_is_renewed_to_confirm_the_release_of_one() {
 
 #[test]
 fn only_an_answer_about_the_owner_confirms_a_release() {
-    for last in [Some(EXTENDED), Some(Renewed::NotOwner), None] {
+    for last in [Some(EXTENDED), Some(RenewResponse::NotOwner), None] {
         let (mut story, lease) = Story::held(7);
         story.after(10).release_confirmed(lease);
         for _ in 0..3 {
             story.renewed(Err(BackendError::timeout()));
             assert!(matches!(
                 story.confirmed()[..],
-                [(_, Confirmation::Unknown(_))]
+                [(_, ReleaseConfirmation::Unknown(_))]
             ));
             story.wake();
         }
         match last {
             Some(answer) => story.renewed(Ok(answer)),
             None => {
-                story.after(10_000).on(Event::Tick);
+                story.after(10_000).on(SlotEvent::Tick);
             }
         }
         if last == Some(EXTENDED) {
             // The outcome of the release changes nothing.
             let (call, _) = story.call();
-            story.answer(call, CallAnswer::Release(Err(BackendError::timeout())));
+            story.answer(call, CallResponse::Release(Err(BackendError::timeout())));
         }
         let confirmed = story.confirmed();
         assert!(
             matches!(
                 (&confirmed[..], last),
-                ([(_, Confirmation::Released)], Some(EXTENDED))
+                ([(_, ReleaseConfirmation::Released)], Some(EXTENDED))
                     | (
-                        [(_, Confirmation::Lost(LossReason::NotOwner))],
-                        Some(Renewed::NotOwner)
+                        [(_, ReleaseConfirmation::Lost(LossReason::NotOwner))],
+                        Some(RenewResponse::NotOwner)
                     )
-                    | ([(_, Confirmation::Lost(LossReason::Expired))], None)
+                    | ([(_, ReleaseConfirmation::Lost(LossReason::Expired))], None)
             ),
             "{confirmed:?}"
         );
@@ -143,12 +147,12 @@ fn only_an_answer_about_the_owner_confirms_a_release() {
 
 #[test]
 fn a_release_during_a_renewal_is_confirmed_by_the_next_one_at_once() {
-    let mut story = Story::new(pawl_lock::lease::Order::Fifo);
-    story.acquire(Mode::Shared, 0, Renew::Auto);
+    let mut story = Story::new(pawl_lock::lease::QueueOrder::Fifo);
+    story.acquire(LockMode::Shared, 0, RenewMode::Auto);
     let (call, _) = story.call();
     story.answer(call, granted(7, None)).grant();
     let leases = [(); 2].map(|()| {
-        story.acquire(Mode::Shared, 0, Renew::Auto);
+        story.acquire(LockMode::Shared, 0, RenewMode::Auto);
         story.grant().lease
     });
     for lease in leases {
@@ -156,6 +160,8 @@ fn a_release_during_a_renewal_is_confirmed_by_the_next_one_at_once() {
     }
     for lease in leases {
         story.renewed(Ok(EXTENDED));
-        assert!(matches!(story.confirmed()[..], [(of, Confirmation::Released)] if of == lease));
+        assert!(
+            matches!(story.confirmed()[..], [(of, ReleaseConfirmation::Released)] if of == lease)
+        );
     }
 }

@@ -4,23 +4,26 @@ use std::{sync::Arc, time::Duration};
 
 use pawl_lock::{
     BackendToken, Instant, Key, Owner, Ttl,
-    backend::{Acquired, Granted, Released, Wanted},
-    lease::{Grant, LeaseRef, Mode, Order, Renew},
-    name::HoldIds,
-    slot::{Action, Backoff, Call, CallAnswer, CallId, Event, NewWaiter, Slot, Terms, WaiterId},
+    backend::{AcquireResponse, HoldGrant, ReleaseResponse, RemoteWaiter},
+    lease::{LeaseGrant, LeaseRef, LockMode, QueueOrder, RenewMode},
+    name::HoldIdGenerator,
+    slot::{
+        BackendCall, Backoff, CallId, CallResponse, NewWaiter, Slot, SlotAction, SlotConfig,
+        SlotEvent, WaiterId,
+    },
 };
 
 /// A slot, the current time, and the actions that it returned.
 pub(crate) struct Story {
     pub(crate) slot: Slot,
     pub(crate) now: Instant,
-    pub(crate) actions: Vec<Action>,
+    pub(crate) actions: Vec<SlotAction>,
     pub(crate) waiters: u64,
 }
 
 impl Story {
-    pub(crate) fn new(order: Order) -> Self {
-        let terms = Terms {
+    pub(crate) fn new(order: QueueOrder) -> Self {
+        let terms = SlotConfig {
             order,
             ..terms(Duration::ZERO)
         };
@@ -28,7 +31,7 @@ impl Story {
             slot: Slot::new(
                 Key::try_new("k").unwrap(),
                 Arc::new(terms),
-                HoldIds::new(1, 1),
+                HoldIdGenerator::new(1, 1),
             ),
             now: Instant::from_nanos(1_000_000_000),
             actions: Vec::new(),
@@ -36,8 +39,8 @@ impl Story {
         }
     }
 
-    pub(crate) fn on(&mut self, event: Event) -> &mut Self {
-        self.slot.on(self.now, event, &mut self.actions);
+    pub(crate) fn on(&mut self, event: SlotEvent) -> &mut Self {
+        self.slot.handle(self.now, event, &mut self.actions);
         self
     }
 
@@ -46,10 +49,10 @@ impl Story {
         self
     }
 
-    pub(crate) fn acquire(&mut self, mode: Mode, wait: u64, renew: Renew) -> WaiterId {
+    pub(crate) fn acquire(&mut self, mode: LockMode, wait: u64, renew: RenewMode) -> WaiterId {
         self.waiters += 1;
         let waiter = WaiterId(self.waiters);
-        self.on(Event::Acquire(NewWaiter {
+        self.on(SlotEvent::Acquire(NewWaiter {
             waiter,
             mode,
             ttl: Ttl::try_new(Duration::from_secs(10)).unwrap(),
@@ -64,13 +67,13 @@ impl Story {
     }
 
     /// Removes the only backend call among the actions.
-    pub(crate) fn call(&mut self) -> (CallId, Call) {
+    pub(crate) fn call(&mut self) -> (CallId, BackendCall) {
         let calls: Vec<_> = self
             .actions
-            .extract_if(.., |action| matches!(action, Action::Call { .. }))
+            .extract_if(.., |action| matches!(action, SlotAction::Call { .. }))
             .collect();
-        match <[Action; 1]>::try_from(calls) {
-            Ok([Action::Call { id, call, .. }]) => (id, call),
+        match <[SlotAction; 1]>::try_from(calls) {
+            Ok([SlotAction::Call { id, call, .. }]) => (id, call),
             other => panic!("one call was expected, not {other:?}"),
         }
     }
@@ -80,30 +83,33 @@ impl Story {
             !self
                 .actions
                 .iter()
-                .any(|action| matches!(action, Action::Call { .. })),
+                .any(|action| matches!(action, SlotAction::Call { .. })),
             "{:?}",
             self.actions
         );
     }
 
-    pub(crate) fn grant(&mut self) -> Grant {
+    pub(crate) fn grant(&mut self) -> LeaseGrant {
         let mut grants = self
             .actions
-            .extract_if(.., |action| matches!(action, Action::Grant { .. }));
+            .extract_if(.., |action| matches!(action, SlotAction::Grant { .. }));
         match grants.next() {
-            Some(Action::Grant { grant, .. }) => grant,
+            Some(SlotAction::Grant { grant, .. }) => grant,
             other => panic!("a grant was expected, not {other:?}"),
         }
     }
 
-    pub(crate) fn answer(&mut self, call: CallId, answer: CallAnswer) -> &mut Self {
-        self.on(Event::CallAnswer { call, answer })
+    pub(crate) fn answer(&mut self, call: CallId, answer: CallResponse) -> &mut Self {
+        self.on(SlotEvent::CallFinished {
+            call,
+            response: answer,
+        })
     }
 
     /// A slot that was granted the lock with this token.
     pub(crate) fn held(token: u64) -> (Self, LeaseRef) {
-        let mut story = Self::new(Order::Fifo);
-        story.acquire(Mode::Exclusive, 0, Renew::Auto);
+        let mut story = Self::new(QueueOrder::Fifo);
+        story.acquire(LockMode::Exclusive, 0, RenewMode::Auto);
         let (call, _) = story.call();
         story.answer(call, granted(token, None));
         let lease = story.grant().lease;
@@ -115,12 +121,12 @@ impl Story {
         let (mut story, lease) = Self::held(token - 1);
         story.release(lease);
         let (call, _) = story.call();
-        let released = Released {
+        let released = ReleaseResponse {
             was_owner: true,
             next: None,
         };
-        story.answer(call, CallAnswer::Release(Ok(released)));
-        story.acquire(Mode::Exclusive, 0, Renew::Auto);
+        story.answer(call, CallResponse::Release(Ok(released)));
+        story.acquire(LockMode::Exclusive, 0, RenewMode::Auto);
         let (call, _) = story.call();
         story.answer(call, granted(token, None));
         let lease = story.grant().lease;
@@ -128,16 +134,16 @@ impl Story {
     }
 
     pub(crate) fn release(&mut self, lease: LeaseRef) -> &mut Self {
-        self.on(Event::Release {
+        self.on(SlotEvent::Release {
             lease,
             confirm: false,
         })
     }
 }
 
-pub(crate) fn granted(token: u64, wanted: Option<Wanted>) -> CallAnswer {
+pub(crate) fn granted(token: u64, wanted: Option<RemoteWaiter>) -> CallResponse {
     let token = BackendToken::try_new(token).unwrap();
-    CallAnswer::Acquire(Ok(Acquired::Granted(Granted {
+    CallResponse::Acquire(Ok(AcquireResponse::Granted(HoldGrant {
         token,
         previous: None,
         session: 0,
@@ -146,17 +152,17 @@ pub(crate) fn granted(token: u64, wanted: Option<Wanted>) -> CallAnswer {
     })))
 }
 
-pub(crate) fn wanted(age: u64) -> Wanted {
-    Wanted {
-        mode: Mode::Exclusive,
+pub(crate) fn wanted(age: u64) -> RemoteWaiter {
+    RemoteWaiter {
+        mode: LockMode::Exclusive,
         age: Duration::from_millis(age),
     }
 }
 
 /// Terms with this lock delay, first come, first served.
-pub(crate) fn terms(lock_delay: Duration) -> Terms {
-    Terms {
-        order: Order::Fifo,
+pub(crate) fn terms(lock_delay: Duration) -> SlotConfig {
+    SlotConfig {
+        order: QueueOrder::Fifo,
         lock_delay,
         retain: Duration::from_secs(1),
         idle: None,
@@ -166,7 +172,7 @@ pub(crate) fn terms(lock_delay: Duration) -> Terms {
             factor: 2,
             is_jittered: true,
         },
-        poll: Duration::from_secs(1),
+        poll_interval: Duration::from_secs(1),
         call_timeout: Duration::from_secs(2),
     }
 }

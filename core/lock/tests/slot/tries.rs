@@ -2,31 +2,31 @@
 
 use pawl_lock::{
     Owner,
-    backend::{Acquired, Busy, Holder},
-    lease::{Mode, Order, Renew},
-    slot::{Action, Call, CallAnswer, Event, WaiterId},
+    backend::{AcquireResponse, BusyInfo, Holder},
+    lease::{LockMode, QueueOrder, RenewMode},
+    slot::{BackendCall, CallResponse, SlotAction, SlotEvent, WaiterId},
 };
 
 use crate::story::{Story, granted, wanted};
 
 /// The key is held, and the hold may be idle or not.
-fn held(may_be_idle: bool) -> CallAnswer {
-    CallAnswer::Acquire(Ok(Acquired::Busy(Busy {
+fn held(may_be_idle: bool) -> CallResponse {
+    CallResponse::Acquire(Ok(AcquireResponse::Busy(BusyInfo {
         holder: Some(Holder {
             owner: Owner::try_new("another").unwrap(),
-            mode: Mode::Exclusive,
+            mode: LockMode::Exclusive,
             token: None,
             held_for: None,
             expires_in: None,
             may_be_idle,
         }),
-        ..Busy::default()
+        ..BusyInfo::default()
     })))
 }
 
 fn refused(story: &mut Story) -> Vec<WaiterId> {
-    let refused = |action: &Action| match action {
-        Action::Refuse { waiter, .. } => Some(*waiter),
+    let refused = |action: &SlotAction| match action {
+        SlotAction::Refuse { waiter, .. } => Some(*waiter),
         _ => None,
     };
     let found = story.actions.iter().filter_map(refused).collect();
@@ -37,15 +37,15 @@ fn refused(story: &mut Story) -> Vec<WaiterId> {
 #[test]
 fn a_try_looks_a_second_time_because_a_release_may_be_on_its_way() {
     for is_released in [true, false] {
-        let mut story = Story::new(Order::Fifo);
-        let waiter = story.acquire(Mode::Exclusive, 0, Renew::Auto);
+        let mut story = Story::new(QueueOrder::Fifo);
+        let waiter = story.acquire(LockMode::Exclusive, 0, RenewMode::Auto);
         let (call, what) = story.call();
-        assert!(matches!(what, Call::Acquire(request) if request.place.is_none()));
+        assert!(matches!(what, BackendCall::Acquire(request) if request.queue_entry.is_none()));
         story.after(1).answer(call, held(false)).no_call();
-        story.after(8).on(Event::Tick).no_call();
+        story.after(8).on(SlotEvent::Tick).no_call();
         assert_eq!(refused(&mut story), []);
-        let (call, what) = story.after(1).on(Event::Tick).call();
-        assert!(matches!(what, Call::Acquire(request) if request.place.is_none()));
+        let (call, what) = story.after(1).on(SlotEvent::Tick).call();
+        assert!(matches!(what, BackendCall::Acquire(request) if request.queue_entry.is_none()));
         if is_released {
             story.after(1).answer(call, granted(7, None)).grant();
         } else {
@@ -57,54 +57,57 @@ fn a_try_looks_a_second_time_because_a_release_may_be_on_its_way() {
 
 #[test]
 fn the_second_look_waits_for_two_round_trips() {
-    let mut story = Story::new(Order::Fifo);
-    story.acquire(Mode::Exclusive, 0, Renew::Auto);
+    let mut story = Story::new(QueueOrder::Fifo);
+    story.acquire(LockMode::Exclusive, 0, RenewMode::Auto);
     let (call, _) = story.call();
     story.after(30).answer(call, held(false)).no_call();
-    story.after(29).on(Event::Tick).no_call();
-    story.after(1).on(Event::Tick).call();
+    story.after(29).on(SlotEvent::Tick).no_call();
+    story.after(1).on(SlotEvent::Tick).call();
 }
 
 #[test]
 fn a_try_queues_for_a_hold_that_may_be_idle() {
     let queued = |story: &mut Story| {
-        let waiter = story.acquire(Mode::Exclusive, 0, Renew::Auto);
+        let waiter = story.acquire(LockMode::Exclusive, 0, RenewMode::Auto);
         let (call, _) = story.call();
         let (call, what) = story.after(1).answer(call, held(true)).call();
-        let Call::Acquire(request) = what else {
+        let BackendCall::Acquire(request) = what else {
             panic!("an acquire")
         };
-        assert!(request.place.is_some());
+        assert!(request.queue_entry.is_some());
         story.after(1).answer(call, held(true)).no_call();
         waiter
     };
     // It is idle, and its sidecar releases it.
-    let mut story = Story::new(Order::Fifo);
+    let mut story = Story::new(QueueOrder::Fifo);
     queued(&mut story);
-    let (call, _) = story.after(2).on(Event::Turn).call();
+    let (call, _) = story.after(2).on(SlotEvent::MayBeFree).call();
     story.answer(call, granted(7, None)).grant();
     // It is in use.
-    let mut story = Story::new(Order::Fifo);
+    let mut story = Story::new(QueueOrder::Fifo);
     let waiter = queued(&mut story);
-    story.after(47).on(Event::Tick).no_call();
+    story.after(47).on(SlotEvent::Tick).no_call();
     assert_eq!(refused(&mut story), []);
-    let (_, what) = story.after(1).on(Event::Tick).call();
-    assert!(matches!(what, Call::Abandon(_)));
+    let (_, what) = story.after(1).on(SlotEvent::Tick).call();
+    assert!(matches!(what, BackendCall::Abandon(_)));
     assert_eq!(refused(&mut story), [waiter]);
 }
 
 #[test]
 fn where_calls_are_slow_the_idle_hold_has_more_time_to_be_released() {
     for (took, waits) in [(20, 160), (3_000, 6_000)] {
-        let mut story = Story::new(Order::Fifo);
-        let waiter = story.acquire(Mode::Exclusive, 0, Renew::Auto);
+        let mut story = Story::new(QueueOrder::Fifo);
+        let waiter = story.acquire(LockMode::Exclusive, 0, RenewMode::Auto);
         let (call, _) = story.call();
         let (call, _) = story.after(took).answer(call, held(true)).call();
         story.after(took).answer(call, held(true));
         if took * 2 < waits {
-            story.after(waits - took * 2 - 1).on(Event::Tick).no_call();
+            story
+                .after(waits - took * 2 - 1)
+                .on(SlotEvent::Tick)
+                .no_call();
             assert_eq!(refused(&mut story), []);
-            story.after(1).on(Event::Tick);
+            story.after(1).on(SlotEvent::Tick);
         }
         assert_eq!(refused(&mut story), [waiter], "{took}");
     }
@@ -112,10 +115,10 @@ fn where_calls_are_slow_the_idle_hold_has_more_time_to_be_released() {
 
 #[test]
 fn a_try_is_refused_at_once_if_the_free_key_is_reserved() {
-    let mut story = Story::new(Order::Fifo);
-    let waiter = story.acquire(Mode::Exclusive, 0, Renew::Auto);
+    let mut story = Story::new(QueueOrder::Fifo);
+    let waiter = story.acquire(LockMode::Exclusive, 0, RenewMode::Auto);
     let (call, _) = story.call();
-    let busy = CallAnswer::Acquire(Ok(Acquired::Busy(Busy::default())));
+    let busy = CallResponse::Acquire(Ok(AcquireResponse::Busy(BusyInfo::default())));
     story.after(1).answer(call, busy).no_call();
     assert_eq!(refused(&mut story), [waiter]);
 }
@@ -124,34 +127,36 @@ fn a_try_is_refused_at_once_if_the_free_key_is_reserved() {
 fn only_a_hold_that_is_marked_is_kept_idle_and_a_waiter_ends_that() {
     let (mut story, lease) = Story::held(7);
     story.release(lease);
-    assert!(matches!(story.call().1, Call::Release(_)));
+    assert!(matches!(story.call().1, BackendCall::Release(_)));
 
     let (mut story, lease) = Story::held_again(7);
     story.release(lease).no_call();
-    story.on(Event::Wanted(wanted(0)));
-    assert!(matches!(story.call().1, Call::Release(_)));
+    story.on(SlotEvent::Wanted(wanted(0)));
+    assert!(matches!(story.call().1, BackendCall::Release(_)));
 }
 
 #[test]
 fn a_waiter_that_arrived_with_a_try_queues_at_once() {
-    let mut story = Story::new(Order::Fifo);
-    let early = story.acquire(Mode::Exclusive, 0, Renew::Auto);
+    let mut story = Story::new(QueueOrder::Fifo);
+    let early = story.acquire(LockMode::Exclusive, 0, RenewMode::Auto);
     let (call, _) = story.call();
-    story.acquire(Mode::Exclusive, 1_000, Renew::Auto);
+    story.acquire(LockMode::Exclusive, 1_000, RenewMode::Auto);
     let (call, what) = story.after(2).answer(call, held(false)).call();
-    assert!(matches!(what, Call::Acquire(request) if request.place.is_some()));
+    assert!(matches!(what, BackendCall::Acquire(request) if request.queue_entry.is_some()));
     story.after(1).answer(call, held(false)).no_call();
-    story.after(7).on(Event::Tick);
+    story.after(7).on(SlotEvent::Tick);
     assert_eq!(refused(&mut story), [early]);
 }
 
 #[test]
 fn a_try_is_not_refused_by_the_answer_to_an_earlier_call() {
-    let mut story = Story::new(Order::Fifo);
-    let early = story.acquire(Mode::Exclusive, 0, Renew::Auto);
+    let mut story = Story::new(QueueOrder::Fifo);
+    let early = story.acquire(LockMode::Exclusive, 0, RenewMode::Auto);
     let (call, _) = story.call();
-    story.after(1).acquire(Mode::Exclusive, 0, Renew::Auto);
-    let busy = CallAnswer::Acquire(Ok(Acquired::Busy(Busy::default())));
+    story
+        .after(1)
+        .acquire(LockMode::Exclusive, 0, RenewMode::Auto);
+    let busy = CallResponse::Acquire(Ok(AcquireResponse::Busy(BusyInfo::default())));
     story.after(1).answer(call, busy);
     assert_eq!(refused(&mut story), [early]);
     let (call, _) = story.call();

@@ -4,14 +4,14 @@ use std::time::Duration;
 
 use pawl_lock::{
     Deadline, Instant, LeaseRef, LeaseState,
-    lease::{Grant, Order},
-    slot::{Event, Refusal, WaiterId},
+    lease::{LeaseGrant, QueueOrder},
+    slot::{AcquireRefusal, SlotEvent, WaiterId},
 };
 
 use crate::run::{LATENCY, Promise, Waiting, World, sidecar_of};
 
 impl World {
-    pub(crate) fn granted(&mut self, number: usize, waiter: WaiterId, grant: &Grant) {
+    pub(crate) fn granted(&mut self, number: usize, waiter: WaiterId, grant: &LeaseGrant) {
         self.grants += 1;
         assert!(
             !self.sidecars[number].is_draining,
@@ -29,7 +29,7 @@ impl World {
             );
             self.give(
                 number,
-                Event::Release {
+                SlotEvent::Release {
                     lease: grant.lease,
                     confirm: false,
                 },
@@ -41,7 +41,7 @@ impl World {
             .remove(&waiter)
             .expect("each waiter is answered once");
         assert_eq!(waiting.mode, grant.mode);
-        assert!(!grant.deadline.is_over(self.now), "a grant is valid");
+        assert!(!grant.deadline.has_passed(self.now), "a grant is valid");
         let token = grant.token.get();
         assert!(!self.tokens.contains_key(&token), "tokens are unique");
         let earlier = self.tokens.iter().filter(|(_, (mode, answered))| {
@@ -70,7 +70,7 @@ impl World {
         let slack = LATENCY * 4;
         // A hold that was granted to the place of a caller who leaves goes to the next waiter of its sidecar.
         let is_in_order = self.sidecars[number].left_at.saturating_add(slack) < self.now;
-        if self.is_strict && self.order == Order::Fifo && waiting.can_wait && is_in_order {
+        if self.is_strict && self.order == QueueOrder::Fifo && waiting.can_wait && is_in_order {
             // The older waiters have had time to reach the backend.
             let passed = self.waiters.values().find(|other| {
                 other.can_wait
@@ -128,8 +128,8 @@ impl World {
     }
 
     /// Released means free: a try-lock is refused only if the key was in use or requested since the try-lock was made.
-    pub(crate) fn refused(&self, waiting: Option<&Waiting>, refusal: &Refusal) {
-        if let (Some(waiting), Refusal::Held { .. }) = (waiting, refusal) {
+    pub(crate) fn refused(&self, waiting: Option<&Waiting>, refusal: &AcquireRefusal) {
+        if let (Some(waiting), AcquireRefusal::Held { .. }) = (waiting, refusal) {
             assert!(
                 self.now >= waiting.until,
                 "refused although it has time left: {waiting:?}"

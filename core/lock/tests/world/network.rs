@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use pawl_lock::{
     BackendError,
-    backend::{Category, Outcome},
-    slot::{Action, Call, CallAnswer, CallId, Event, LeaseChange},
+    backend::{CallOutcome, ErrorCategory},
+    slot::{BackendCall, CallId, CallResponse, LeaseChange, SlotAction, SlotEvent},
 };
 
 use crate::{
@@ -16,8 +16,14 @@ use crate::{
 
 impl World {
     /// Processes a request that reaches the server.
-    pub(crate) fn serve(&mut self, sidecar: usize, call: CallId, what: &Call, fate: Option<Fate>) {
-        if let (Some(Fate::RequestLate(ms)), Call::Acquire(request)) = (fate, what)
+    pub(crate) fn serve(
+        &mut self,
+        sidecar: usize,
+        call: CallId,
+        what: &BackendCall,
+        fate: Option<Fate>,
+    ) {
+        if let (Some(Fate::RequestLate(ms)), BackendCall::Acquire(request)) = (fate, what)
             && Duration::from_millis(ms) >= request.ttl.as_duration()
         {
             // Backends refuse an acquire that arrives after its ttl, because its grant could not be used.
@@ -27,12 +33,12 @@ impl World {
         let answer = self.server.apply(self.now, what, &mut notices);
         for notice in notices {
             let (hold, event) = match notice {
-                Notice::Wanted(hold, wanted) => (hold, Event::Wanted(wanted)),
-                Notice::Turn(hold) => (hold, Event::Turn),
+                Notice::Wanted(hold, wanted) => (hold, SlotEvent::Wanted(wanted)),
+                Notice::Turn(hold) => (hold, SlotEvent::MayBeFree),
                 Notice::Granted(hold, request, granted) => {
-                    let event = Event::Granted {
+                    let event = SlotEvent::Granted {
                         hold,
-                        request,
+                        sequence: request,
                         granted,
                     };
                     (hold, event)
@@ -61,9 +67,9 @@ impl World {
         );
     }
 
-    pub(crate) fn carry_out(&mut self, number: usize, action: Action) {
+    pub(crate) fn carry_out(&mut self, number: usize, action: SlotAction) {
         match action {
-            Action::Call { id, call, timeout } => {
+            SlotAction::Call { id, call, timeout } => {
                 let sidecar = &mut self.sidecars[number];
                 assert!(sidecar.calls.is_empty(), "one call at a time");
                 sidecar.calls.insert(id, call.clone());
@@ -103,8 +109,8 @@ impl World {
                     },
                 );
             }
-            Action::Grant { waiter, grant } => self.granted(number, waiter, &grant),
-            Action::Refuse { waiter, refusal } => {
+            SlotAction::Grant { waiter, grant } => self.granted(number, waiter, &grant),
+            SlotAction::Refuse { waiter, refusal } => {
                 self.refusals += 1;
                 self.sidecars[number].left_at = self.now;
                 let waiting = self.waiters.remove(&waiter);
@@ -114,15 +120,18 @@ impl World {
                 let is_known = waiting.is_some() || self.left.remove(&waiter);
                 assert!(is_known, "each waiter is answered once");
             }
-            Action::RenewAnswer { id, result } => {
+            SlotAction::RenewFinished { id, result } => {
                 let lease = self.sidecars[number].renewals.remove(&id);
                 let lease = lease.expect("each renewal is answered once");
                 if let Ok(deadline) = result {
-                    assert!(!deadline.is_over(self.now), "a renewal ends in the future");
+                    assert!(
+                        !deadline.has_passed(self.now),
+                        "a renewal ends in the future"
+                    );
                     self.promise(number, lease, deadline);
                 }
             }
-            Action::Lease { lease, change } => match change {
+            SlotAction::LeaseChanged { lease, change } => match change {
                 LeaseChange::Lost(_) => {
                     self.losses += 1;
                     assert!(self.lost.insert((number, lease)), "lost once");
@@ -141,21 +150,21 @@ impl World {
                     );
                 }
             },
-            Action::Confirmed { .. } | Action::Kept { .. } => {}
+            SlotAction::Confirmed { .. } | SlotAction::RetentionEnded { .. } => {}
         }
     }
 }
 
-fn refused(call: &Call, category: Category) -> CallAnswer {
-    let error = BackendError::new(category, Outcome::NotApplied, "the server is loading");
+fn refused(call: &BackendCall, category: ErrorCategory) -> CallResponse {
+    let error = BackendError::new(category, CallOutcome::NotApplied, "the server is loading");
     failed(call, error)
 }
 
-pub(crate) fn failed(call: &Call, error: BackendError) -> CallAnswer {
+pub(crate) fn failed(call: &BackendCall, error: BackendError) -> CallResponse {
     match call {
-        Call::Acquire(_) => CallAnswer::Acquire(Err(error)),
-        Call::Renew(_) => CallAnswer::Renew(Err(error)),
-        Call::Release(_) => CallAnswer::Release(Err(error)),
-        Call::Abandon(_) => CallAnswer::Abandon(Err(error)),
+        BackendCall::Acquire(_) => CallResponse::Acquire(Err(error)),
+        BackendCall::Renew(_) => CallResponse::Renew(Err(error)),
+        BackendCall::Release(_) => CallResponse::Release(Err(error)),
+        BackendCall::Abandon(_) => CallResponse::Abandon(Err(error)),
     }
 }

@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use pawl_lock::{
     LossReason, Ttl,
-    backend::Category,
-    lease::{Mode, Order, Renew},
-    slot::{Backoff, Event, Farewell, NewWaiter, RenewId, Terms, WaiterId},
+    backend::ErrorCategory,
+    lease::{LockMode, QueueOrder, RenewMode},
+    slot::{Backoff, NewWaiter, RenewId, ShutdownMode, SlotConfig, SlotEvent, WaiterId},
 };
 
 use crate::{
@@ -80,7 +80,7 @@ pub(crate) enum Fate {
     RequestLate(u64),
     AnswerLate(u64),
     /// The server answers with an error of this category.
-    Refused(Category),
+    Refused(ErrorCategory),
 }
 
 impl World {
@@ -97,16 +97,20 @@ impl World {
                 self.made += 1;
                 let waiter = WaiterId(self.made);
                 let mode = if shared {
-                    Mode::Shared
+                    LockMode::Shared
                 } else {
-                    Mode::Exclusive
+                    LockMode::Exclusive
                 };
                 let acquire = NewWaiter {
                     waiter,
                     mode,
                     ttl: Ttl::try_new(Duration::from_millis(ttl_ms)).expect("a ttl"),
                     wait_until: self.now.saturating_add(Duration::from_millis(wait_ms)),
-                    renew: if manual { Renew::Manual } else { Renew::Auto },
+                    renew: if manual {
+                        RenewMode::Manual
+                    } else {
+                        RenewMode::Auto
+                    },
                     max_hold: Duration::from_millis(max_hold_ms),
                     is_attached: false,
                     owner: owner(),
@@ -120,7 +124,7 @@ impl World {
                     until: self.now.saturating_add(Duration::from_millis(wait_ms)),
                 };
                 self.waiters.insert(waiter, waiting);
-                self.give(sidecar, Event::Acquire(acquire));
+                self.give(sidecar, SlotEvent::Acquire(acquire));
             }
             Do::Cancel { pick } => {
                 if let Some(id) = picked(self.waiters.keys(), pick) {
@@ -135,14 +139,14 @@ impl World {
                     } else {
                         self.gone.insert(id);
                     }
-                    self.give(sidecar, Event::Cancel(id));
+                    self.give(sidecar, SlotEvent::Cancel(id));
                 }
             }
             Do::Release { pick, confirm } => {
                 if let Some((sidecar, lease)) = picked(self.leases.keys(), pick) {
                     self.leases.remove(&(sidecar, lease));
                     self.promises.remove(&(sidecar, lease));
-                    self.give(sidecar, Event::Release { lease, confirm });
+                    self.give(sidecar, SlotEvent::Release { lease, confirm });
                 }
             }
             Do::Renew { pick, ttl_ms } => {
@@ -152,14 +156,14 @@ impl World {
                     let ttl =
                         ttl_ms.map(|ms| Ttl::try_new(Duration::from_millis(ms)).expect("a ttl"));
                     self.sidecars[sidecar].renewals.insert(id, lease);
-                    self.give(sidecar, Event::Renew { lease, id, ttl });
+                    self.give(sidecar, SlotEvent::Renew { lease, id, ttl });
                 }
             }
             Do::Revoke { pick } => {
                 if let Some((sidecar, lease)) = picked(self.leases.keys(), pick) {
                     self.give(
                         sidecar,
-                        Event::Revoke {
+                        SlotEvent::Revoke {
                             lease,
                             reason: LossReason::Sibling,
                         },
@@ -174,17 +178,19 @@ impl World {
             }
             Do::Fate { sidecar, fate } => self.sidecars[sidecar].fate = Some(fate),
             Do::Notices { sidecar, notices } => self.sidecars[sidecar].notices = notices,
-            Do::Drain { sidecar } => self.give(sidecar, Event::Drain(LossReason::PolicyRemoved)),
+            Do::Drain { sidecar } => {
+                self.give(sidecar, SlotEvent::Drain(LossReason::PolicyRemoved))
+            }
             Do::Shutdown {
                 sidecar,
                 is_lapsing,
             } => {
                 let farewell = if is_lapsing {
-                    Farewell::Lapse
+                    ShutdownMode::Expire
                 } else {
-                    Farewell::Release
+                    ShutdownMode::Release
                 };
-                self.give(sidecar, Event::Shutdown(farewell));
+                self.give(sidecar, SlotEvent::Shutdown(farewell));
             }
             Do::Attach { pick, is_attached } => {
                 if let Some((sidecar, lease)) = picked(self.leases.keys(), pick)
@@ -193,22 +199,22 @@ impl World {
                     if let Some(promise) = self.promises.get_mut(&(sidecar, lease)) {
                         promise.is_attached = is_attached;
                     }
-                    self.give(sidecar, Event::Attach { lease, is_attached });
+                    self.give(sidecar, SlotEvent::Attach { lease, is_attached });
                 }
             }
             Do::Look { pick } => {
                 if let Some((sidecar, lease)) = picked(self.leases.keys(), pick)
                     && !self.is_suspended(sidecar)
                 {
-                    self.give(sidecar, Event::Touch(lease));
+                    self.give(sidecar, SlotEvent::Touch(lease));
                     let slot = &mut self.sidecars[sidecar].slot;
                     if let Some(view) = slot.lease(self.now, lease) {
-                        slot.record_promise(lease, view.deadline);
+                        slot.record_reported_expiry(lease, view.deadline);
                         self.promise(sidecar, lease, view.deadline);
                     }
                 }
             }
-            Do::Reconnect { sidecar } => self.give(sidecar, Event::Reconnected),
+            Do::Reconnect { sidecar } => self.give(sidecar, SlotEvent::Reconnected),
         }
     }
 }
@@ -226,8 +232,13 @@ fn picked<'a, T: Copy + 'a>(
 }
 
 /// Terms with short times, so that faults take effect within seconds.
-pub(crate) fn terms(order: Order, lock_delay_ms: u64, retain_ms: u64, poll_ms: u64) -> Terms {
-    Terms {
+pub(crate) fn terms(
+    order: QueueOrder,
+    lock_delay_ms: u64,
+    retain_ms: u64,
+    poll_ms: u64,
+) -> SlotConfig {
+    SlotConfig {
         order,
         lock_delay: Duration::from_millis(lock_delay_ms),
         retain: Duration::from_millis(retain_ms),
@@ -238,7 +249,7 @@ pub(crate) fn terms(order: Order, lock_delay_ms: u64, retain_ms: u64, poll_ms: u
             factor: 2,
             is_jittered: true,
         },
-        poll: Duration::from_millis(poll_ms),
+        poll_interval: Duration::from_millis(poll_ms),
         call_timeout: Duration::from_millis(300),
     }
 }

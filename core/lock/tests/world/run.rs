@@ -9,9 +9,12 @@ use std::{
 
 use pawl_lock::{
     BackendError, HoldId, Instant, Key, LeaseRef,
-    lease::{Mode, Order},
-    name::HoldIds,
-    slot::{Call, CallAnswer, CallId, Event, Farewell, RenewId, Slot, Terms, WaiterId},
+    lease::{LockMode, QueueOrder},
+    name::HoldIdGenerator,
+    slot::{
+        BackendCall, CallId, CallResponse, RenewId, ShutdownMode, Slot, SlotConfig, SlotEvent,
+        WaiterId,
+    },
 };
 
 use crate::{
@@ -26,13 +29,13 @@ pub(crate) enum Happening {
     Arrive {
         sidecar: usize,
         call: CallId,
-        what: Call,
+        what: BackendCall,
         fate: Option<Fate>,
     },
     Answered {
         sidecar: usize,
         call: CallId,
-        answer: CallAnswer,
+        answer: CallResponse,
     },
     Timeout {
         sidecar: usize,
@@ -40,7 +43,7 @@ pub(crate) enum Happening {
     },
     Notified {
         sidecar: usize,
-        event: Event,
+        event: SlotEvent,
     },
     Wake {
         sidecar: usize,
@@ -53,10 +56,10 @@ pub(crate) enum Happening {
 pub(crate) struct Sidecar {
     pub(crate) slot: Slot,
     pub(crate) paused_until: Instant,
-    backlog: Vec<Event>,
+    backlog: Vec<SlotEvent>,
     pub(crate) fate: Option<Fate>,
     pub(crate) notices: Notices,
-    pub(crate) calls: BTreeMap<CallId, Call>,
+    pub(crate) calls: BTreeMap<CallId, BackendCall>,
     wake: Option<Instant>,
     pub(crate) renewals: BTreeMap<RenewId, LeaseRef>,
     pub(crate) is_draining: bool,
@@ -79,7 +82,7 @@ pub(crate) enum Notices {
 pub(crate) struct Waiting {
     pub(crate) sidecar: usize,
     pub(crate) since: Instant,
-    pub(crate) mode: Mode,
+    pub(crate) mode: LockMode,
     pub(crate) can_wait: bool,
     /// How long it waits.
     pub(crate) until: Instant,
@@ -88,7 +91,7 @@ pub(crate) struct Waiting {
 /// The expiry that the owner of a lease relies on.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Promise {
-    pub(crate) mode: Mode,
+    pub(crate) mode: LockMode,
     /// The latest expiry that the owner received.
     pub(crate) until: Instant,
     /// The latest expiry that the lease had, whether or not the owner received it.
@@ -100,7 +103,7 @@ pub(crate) struct Promise {
 /// The world, and the records that its invariants are checked against.
 pub(crate) struct World {
     pub(crate) now: Instant,
-    pub(crate) order: Order,
+    pub(crate) order: QueueOrder,
     pub(crate) server: Server,
     pub(crate) sidecars: Vec<Sidecar>,
     pub(crate) happenings: BinaryHeap<Reverse<(Instant, u64)>>,
@@ -113,7 +116,7 @@ pub(crate) struct World {
     /// Callers whose disconnection the slot has processed. They are granted nothing.
     pub(crate) gone: BTreeSet<WaiterId>,
     pub(crate) made: u64,
-    pub(crate) leases: BTreeMap<(usize, LeaseRef), Mode>,
+    pub(crate) leases: BTreeMap<(usize, LeaseRef), LockMode>,
     pub(crate) lost: BTreeSet<(usize, LeaseRef)>,
     /// The leases that owners rely on and have not released.
     pub(crate) promises: BTreeMap<(usize, LeaseRef), Promise>,
@@ -122,8 +125,8 @@ pub(crate) struct World {
     /// The last instant at which a caller held the key, relied on it or waited for it.
     pub(crate) used: Instant,
     /// The lock delays after losses: the sidecar, the mode of the lost lease, and the end.
-    pub(crate) quiet: Vec<(usize, Mode, Instant)>,
-    pub(crate) tokens: BTreeMap<u64, (Mode, Instant)>,
+    pub(crate) quiet: Vec<(usize, LockMode, Instant)>,
+    pub(crate) tokens: BTreeMap<u64, (LockMode, Instant)>,
     /// Whether the order of service is strict, because nothing fails and all requests are exclusive. With shared
     /// requests it is not: a sidecar has one place in the queue, that of its first waiter, so an exclusive waiter
     /// behind a shared one has no place yet.
@@ -137,14 +140,14 @@ pub(crate) struct World {
 pub(crate) const LATENCY: Duration = Duration::from_millis(2);
 
 impl World {
-    pub(crate) fn new(sidecars: usize, terms: Terms) -> Self {
-        let (order, lock_delay, poll) = (terms.order, terms.lock_delay, terms.poll);
+    pub(crate) fn new(sidecars: usize, terms: SlotConfig) -> Self {
+        let (order, lock_delay, poll) = (terms.order, terms.lock_delay, terms.poll_interval);
         let terms = Arc::new(terms);
         let sidecars = (0..sidecars).map(|number| Sidecar {
             slot: Slot::new(
                 Key::try_new("key").expect("a key"),
                 Arc::clone(&terms),
-                HoldIds::new(number as u64 + 1, 1),
+                HoldIdGenerator::new(number as u64 + 1, 1),
             ),
             paused_until: Instant::default(),
             backlog: Vec::new(),
@@ -223,7 +226,7 @@ impl World {
                 self.promises.remove(&(sidecar, lease));
                 self.give(
                     sidecar,
-                    Event::Release {
+                    SlotEvent::Release {
                         lease,
                         confirm: false,
                     },
@@ -305,7 +308,13 @@ impl World {
                 answer,
             } => {
                 if self.sidecars[sidecar].calls.remove(&call).is_some() {
-                    self.give(sidecar, Event::CallAnswer { call, answer });
+                    self.give(
+                        sidecar,
+                        SlotEvent::CallFinished {
+                            call,
+                            response: answer,
+                        },
+                    );
                 }
             }
             Happening::Timeout { sidecar, call } => {
@@ -313,7 +322,13 @@ impl World {
                     self.sidecars[sidecar].unknown_hold_since = None;
                     self.unknowns += 1;
                     let answer = failed(&what, BackendError::timeout());
-                    self.give(sidecar, Event::CallAnswer { call, answer });
+                    self.give(
+                        sidecar,
+                        SlotEvent::CallFinished {
+                            call,
+                            response: answer,
+                        },
+                    );
                 }
             }
             Happening::Notified { sidecar, event } => self.give(sidecar, event),
@@ -323,7 +338,7 @@ impl World {
                     .is_some_and(|wake| wake <= self.now)
                 {
                     self.sidecars[sidecar].wake = None;
-                    self.give(sidecar, Event::Tick);
+                    self.give(sidecar, SlotEvent::Tick);
                 }
             }
             Happening::Resume { sidecar } => {
@@ -345,7 +360,7 @@ impl World {
     }
 
     /// Sends an event to a sidecar, which processes it now or when it resumes, and carries out the actions of its slot.
-    pub(crate) fn give(&mut self, number: usize, event: Event) {
+    pub(crate) fn give(&mut self, number: usize, event: SlotEvent) {
         let now = self.now;
         let is_suspended = self.is_suspended(number);
         let sidecar = &mut self.sidecars[number];
@@ -353,13 +368,13 @@ impl World {
             sidecar.backlog.push(event);
             return;
         }
-        sidecar.is_draining |= matches!(event, Event::Drain(_) | Event::Shutdown(_));
-        if matches!(event, Event::Shutdown(Farewell::Release)) {
+        sidecar.is_draining |= matches!(event, SlotEvent::Drain(_) | SlotEvent::Shutdown(_));
+        if matches!(event, SlotEvent::Shutdown(ShutdownMode::Release)) {
             // Its applications have ended, so no owner relies on a lease any more.
             self.promises.retain(|(of, _), _| *of != number);
         }
         let mut actions = Vec::new();
-        sidecar.slot.on(now, event, &mut actions);
+        sidecar.slot.handle(now, event, &mut actions);
         for action in actions {
             self.carry_out(number, action);
         }

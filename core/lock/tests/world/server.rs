@@ -9,11 +9,11 @@ use std::{
 use pawl_lock::{
     BackendToken, HoldId, Instant, Owner,
     backend::{
-        Abandoned, Acquired, Attempt, Busy, Granted, Holder, ReleaseRequest, Released,
-        RenewRequest, Renewed, Wanted,
+        AbandonResponse, AcquireRequest, AcquireResponse, BusyInfo, HoldGrant, Holder,
+        ReleaseRequest, ReleaseResponse, RemoteWaiter, RenewRequest, RenewResponse,
     },
-    lease::{Mode, Order},
-    slot::{Call, CallAnswer},
+    lease::{LockMode, QueueOrder},
+    slot::{BackendCall, CallResponse},
 };
 
 /// The server's state of its only key.
@@ -30,7 +30,7 @@ pub(crate) struct Server {
 
 #[derive(Debug)]
 struct Hold {
-    mode: Mode,
+    mode: LockMode,
     token: u64,
     until: Instant,
     lock_delay: Duration,
@@ -41,7 +41,7 @@ struct Hold {
 struct Place {
     since: Instant,
     until: Instant,
-    mode: Mode,
+    mode: LockMode,
     ttl: Duration,
     lock_delay: Duration,
     request: u32,
@@ -52,11 +52,11 @@ struct Place {
 #[derive(Debug)]
 pub(crate) enum Notice {
     /// To a holder: another sidecar waits.
-    Wanted(HoldId, Wanted),
+    Wanted(HoldId, RemoteWaiter),
     /// To a waiter: the key may be free for it.
     Turn(HoldId),
     /// To a waiter: after this request, its place was granted the key.
-    Granted(HoldId, u32, Granted),
+    Granted(HoldId, u32, HoldGrant),
 }
 
 impl Server {
@@ -95,32 +95,41 @@ impl Server {
     pub(crate) fn apply(
         &mut self,
         now: Instant,
-        call: &Call,
+        call: &BackendCall,
         notices: &mut Vec<Notice>,
-    ) -> CallAnswer {
+    ) -> CallResponse {
         self.expire(now);
         match call {
-            Call::Acquire(request) => CallAnswer::Acquire(Ok(self.acquire(now, request, notices))),
-            Call::Renew(request) => CallAnswer::Renew(Ok(self.renew(now, request))),
-            Call::Release(request) => CallAnswer::Release(Ok(self.release(now, request, notices))),
-            Call::Abandon(request) => {
+            BackendCall::Acquire(request) => {
+                CallResponse::Acquire(Ok(self.acquire(now, request, notices)))
+            }
+            BackendCall::Renew(request) => CallResponse::Renew(Ok(self.renew(now, request))),
+            BackendCall::Release(request) => {
+                CallResponse::Release(Ok(self.release(now, request, notices)))
+            }
+            BackendCall::Abandon(request) => {
                 self.abandoned.insert(request.hold);
                 self.holds.remove(&request.hold);
                 self.places.remove(&request.hold);
                 self.notify_head(now, notices);
-                CallAnswer::Abandon(Ok(Abandoned::Settled))
+                CallResponse::Abandon(Ok(AbandonResponse::Settled))
             }
         }
     }
 
-    fn acquire(&mut self, now: Instant, request: &Attempt, notices: &mut Vec<Notice>) -> Acquired {
-        let Attempt {
+    fn acquire(
+        &mut self,
+        now: Instant,
+        request: &AcquireRequest,
+        notices: &mut Vec<Notice>,
+    ) -> AcquireResponse {
+        let AcquireRequest {
             key: _,
             hold,
             mode,
             ttl,
             order,
-            place,
+            queue_entry: place,
             lock_delay,
             owner: _,
             may_idle,
@@ -132,14 +141,14 @@ impl Server {
             return self.granted(now, *hold, *mode, token);
         }
         if self.abandoned.contains(hold) {
-            return Acquired::Busy(Busy::default());
+            return AcquireResponse::Busy(BusyInfo::default());
         }
         let since = place.map(|place| now.saturating_sub(place.age));
         let is_held = self
             .holds
             .values()
             .any(|other| !other.mode.is_compatible(*mode));
-        let is_behind = (*order == Order::Fifo || *mode == Mode::Shared)
+        let is_behind = (*order == QueueOrder::Fifo || *mode == LockMode::Shared)
             && self.places.iter().any(|(id, other)| {
                 id != hold
                     && since.is_none_or(|since| (other.since, id) < (since, hold))
@@ -168,7 +177,7 @@ impl Server {
             }
             Some(place) => {
                 let since = now.saturating_sub(place.age);
-                let until = now.saturating_add(place.keep);
+                let until = now.saturating_add(place.ttl);
                 self.places.insert(
                     *hold,
                     Place {
@@ -177,11 +186,11 @@ impl Server {
                         mode: *mode,
                         ttl: ttl.as_duration(),
                         lock_delay: *lock_delay,
-                        request: place.request,
+                        request: place.sequence,
                         may_idle: *may_idle,
                     },
                 );
-                let wanted = Wanted {
+                let wanted = RemoteWaiter {
                     mode: *mode,
                     age: place.age,
                 };
@@ -196,7 +205,7 @@ impl Server {
             .holds
             .values()
             .filter(|other| !other.mode.is_compatible(*mode));
-        Acquired::Busy(Busy {
+        AcquireResponse::Busy(BusyInfo {
             holder: in_the_way.next().map(|other| Holder {
                 owner: Owner::try_new("another").expect("a name"),
                 mode: other.mode,
@@ -211,9 +220,9 @@ impl Server {
         })
     }
 
-    fn granted(&self, now: Instant, hold: HoldId, mode: Mode, token: u64) -> Acquired {
+    fn granted(&self, now: Instant, hold: HoldId, mode: LockMode, token: u64) -> AcquireResponse {
         let token = BackendToken::try_new(token).expect("a handful of tokens");
-        Acquired::Granted(Granted {
+        AcquireResponse::Granted(HoldGrant {
             token,
             previous: BackendToken::try_new(token.get() - 1).ok(),
             session: 0,
@@ -222,32 +231,32 @@ impl Server {
         })
     }
 
-    fn wanted(&self, now: Instant, hold: HoldId, mode: Mode) -> Option<Wanted> {
+    fn wanted(&self, now: Instant, hold: HoldId, mode: LockMode) -> Option<RemoteWaiter> {
         let in_the_way = self
             .places
             .iter()
             .filter(|(id, place)| **id != hold && !place.mode.is_compatible(mode));
         let (_, oldest) = in_the_way.min_by_key(|(id, place)| (place.since, **id))?;
-        Some(Wanted {
+        Some(RemoteWaiter {
             mode: oldest.mode,
             age: now.saturating_since(oldest.since),
         })
     }
 
-    fn renew(&mut self, now: Instant, request: &RenewRequest) -> Renewed {
+    fn renew(&mut self, now: Instant, request: &RenewRequest) -> RenewResponse {
         match self.holds.get_mut(&request.hold) {
-            None => Renewed::NotOwner,
+            None => RenewResponse::NotOwner,
             Some(held) => {
                 held.until = held
                     .until
                     .max(now.saturating_add(request.ttl.as_duration()));
                 let mode = held.mode;
-                let token = request.is_token_wanted.then(|| {
+                let token = request.needs_new_token.then(|| {
                     self.last_token += 1;
                     held.token = self.last_token;
                     BackendToken::try_new(self.last_token).expect("a handful of tokens")
                 });
-                Renewed::Extended {
+                RenewResponse::Extended {
                     token,
                     valid_for: None,
                     wanted: self.wanted(now, request.hold, mode),
@@ -261,14 +270,14 @@ impl Server {
         now: Instant,
         request: &ReleaseRequest,
         notices: &mut Vec<Notice>,
-    ) -> Released {
+    ) -> ReleaseResponse {
         let was_owner = self.holds.remove(&request.hold).is_some();
         let next = request
             .next
             .as_ref()
             .map(|next| self.acquire(now, next, notices));
         self.notify_head(now, notices);
-        Released { was_owner, next }
+        ReleaseResponse { was_owner, next }
     }
 
     fn grant_to_place(
@@ -288,7 +297,8 @@ impl Server {
             may_idle: place.may_idle,
         };
         self.holds.insert(id, hold);
-        let Acquired::Granted(granted) = self.granted(now, id, place.mode, self.last_token) else {
+        let AcquireResponse::Granted(granted) = self.granted(now, id, place.mode, self.last_token)
+        else {
             return;
         };
         notices.push(Notice::Granted(id, place.request, granted));
@@ -301,7 +311,7 @@ impl Server {
         if self.grants_to_places && self.holds.is_empty() && now >= self.quiet_until {
             let first = self.places.iter().find(|(_, place)| place.since == head);
             if let Some((id, place)) = first
-                && place.mode == Mode::Exclusive
+                && place.mode == LockMode::Exclusive
             {
                 self.grant_to_place(now, *id, *place, notices);
                 return;
@@ -310,9 +320,9 @@ impl Server {
         let shared_head = self
             .places
             .values()
-            .any(|place| place.since == head && place.mode == Mode::Shared);
+            .any(|place| place.since == head && place.mode == LockMode::Shared);
         for (id, place) in &self.places {
-            if place.since == head || (shared_head && place.mode == Mode::Shared) {
+            if place.since == head || (shared_head && place.mode == LockMode::Shared) {
                 notices.push(Notice::Turn(*id));
             }
         }
@@ -324,7 +334,7 @@ fn is_head_shared(places: &BTreeMap<HoldId, Place>, place: &Place) -> bool {
     places
         .values()
         .filter(|other| other.since <= place.since)
-        .all(|other| other.mode == Mode::Shared)
+        .all(|other| other.mode == LockMode::Shared)
 }
 
 /// The owner name of every waiter.

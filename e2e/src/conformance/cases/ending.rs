@@ -3,8 +3,8 @@
 use std::{task::Poll, time::Duration};
 
 use pawl_lock::{
-    backend::{Acquired, Attempt},
-    lease::Mode,
+    backend::{AcquireRequest, AcquireResponse},
+    lease::LockMode,
 };
 use rand::RngExt as _;
 
@@ -16,14 +16,14 @@ use crate::conformance::{
 /// Only the holder's id can release the hold.
 pub async fn release_by_another_id_does_nothing(bed: &Bed) {
     let [a, b] = bed.sidecars().await;
-    for mode in [Mode::Exclusive, Mode::Shared] {
+    for mode in [LockMode::Exclusive, LockMode::Shared] {
         let key = bed.key();
-        let hold = Attempt {
+        let hold = AcquireRequest {
             mode,
             ..bed.attempt(&key, &a.profile())
         };
         let token = a.take(&hold).await.token;
-        let forged = Attempt {
+        let forged = AcquireRequest {
             hold: bed.id(),
             ..hold.clone()
         };
@@ -51,15 +51,15 @@ pub async fn release_takes_the_next_in_the_same_step(bed: &Bed) {
     let key = bed.key();
     let mut hold = bed.attempt(&key, &a.profile());
     let mut token = a.take(&hold).await.token;
-    for mode in [Mode::Exclusive, Mode::Shared, Mode::Exclusive] {
-        let next = Attempt {
+    for mode in [LockMode::Exclusive, LockMode::Shared, LockMode::Exclusive] {
+        let next = AcquireRequest {
             mode,
-            place: waits(Duration::from_millis(30)),
+            queue_entry: waits(Duration::from_millis(30)),
             ..bed.attempt(&key, &a.profile())
         };
         let released = a.let_go(&hold, token, Some(next.clone())).await;
         assert!(released.was_owner);
-        let Some(Acquired::Granted(granted)) = released.next else {
+        let Some(AcquireResponse::Granted(granted)) = released.next else {
             panic!("{mode}: {:?}", released.next);
         };
         assert!(granted.token > token, "{} after {token}", granted.token);
@@ -80,7 +80,7 @@ pub async fn release_leaves_the_next_in_its_place(bed: &Bed) {
     let released = a.let_go(&hold, token, Some(next.clone())).await;
     assert!(released.was_owner);
     assert!(
-        matches!(released.next, Some(Acquired::Busy(_))),
+        matches!(released.next, Some(AcquireResponse::Busy(_))),
         "{:?}",
         released.next
     );
@@ -99,7 +99,7 @@ pub async fn a_next_attempt_follows_even_a_lost_hold(bed: &Bed) {
     let released = a.let_go(&hold, token, Some(next)).await;
     assert!(!released.was_owner);
     assert!(
-        matches!(released.next, Some(Acquired::Granted(_))),
+        matches!(released.next, Some(AcquireResponse::Granted(_))),
         "{:?}",
         released.next
     );
@@ -120,15 +120,15 @@ pub async fn abandon_of_an_unknown_attempt_settles(bed: &Bed) {
 /// An abandoned hold is free at once.
 pub async fn abandon_ends_a_hold(bed: &Bed) {
     let [a, b] = bed.sidecars().await;
-    for mode in [Mode::Exclusive, Mode::Shared] {
+    for mode in [LockMode::Exclusive, LockMode::Shared] {
         let key = bed.key();
-        let hold = Attempt {
+        let hold = AcquireRequest {
             mode,
             ..bed.attempt(&key, &a.profile())
         };
         a.take(&hold).await;
         a.abandon(&hold).await;
-        let next = Attempt {
+        let next = AcquireRequest {
             lock_delay: Duration::from_mins(1),
             ..bed.attempt(&key, &b.profile())
         };

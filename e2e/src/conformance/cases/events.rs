@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use pawl_lock::{
     Key,
-    backend::{Acquired, Attempt, BackendEvent, Renewed, Wanted},
-    lease::Mode,
+    backend::{AcquireRequest, AcquireResponse, BackendEvent, RemoteWaiter, RenewResponse},
+    lease::LockMode,
 };
 
 use tokio::time::{Instant, sleep};
@@ -16,7 +16,7 @@ use crate::conformance::{
 };
 
 /// The content of a `Wanted` event for `key`.
-fn wanted(event: &BackendEvent, key: &Key) -> Option<Wanted> {
+fn wanted(event: &BackendEvent, key: &Key) -> Option<RemoteWaiter> {
     match event {
         BackendEvent::Wanted {
             key: of, wanted, ..
@@ -48,7 +48,7 @@ pub async fn a_waiter_is_notified_of_its_turn(bed: &Bed) {
         assert_eq!((told.0, told.1.token), (waiting.hold, taken.token));
     }
     b.release(&waiting, taken.token).await;
-    if a.profile().is_queued {
+    if a.profile().has_queue {
         for _ in 0..20 {
             passes_the_turn_on(bed, &a, &b).await;
         }
@@ -64,12 +64,12 @@ async fn passes_the_turn_on(bed: &Bed, a: &Sidecar, b: &Sidecar) {
     let next = bed.attempt(&key, &a.profile());
     let waiting = bed.waiter(&key, &b.profile(), age);
     b.refused(&waiting).await;
-    let next = Attempt {
-        place: waits(age + arrived.elapsed()),
+    let next = AcquireRequest {
+        queue_entry: waits(age + arrived.elapsed()),
         ..next
     };
     let released = a.let_go(&hold, token, Some(next.clone())).await;
-    if let Some(Acquired::Granted(granted)) = released.next {
+    if let Some(AcquireResponse::Granted(granted)) = released.next {
         a.release(&next, granted.token).await;
     }
     assert!(
@@ -84,9 +84,9 @@ async fn passes_the_turn_on(bed: &Bed, a: &Sidecar, b: &Sidecar) {
 pub async fn shared_waiters_are_notified_together(bed: &Bed) {
     let [a, b, c] = bed.hearing_sidecars().await;
     let (key, hold, token) = bed.held_by(&a).await;
-    let waiting = || Attempt {
-        mode: Mode::Shared,
-        place: waits(Duration::ZERO),
+    let waiting = || AcquireRequest {
+        mode: LockMode::Shared,
+        queue_entry: waits(Duration::ZERO),
         ..bed.attempt(&key, &a.profile())
     };
     b.refused(&waiting()).await;
@@ -126,12 +126,12 @@ pub async fn an_abandoned_place_passes_the_turn_on(bed: &Bed) {
 pub async fn a_holder_is_notified_of_a_waiter(bed: &Bed) {
     let [a, b] = bed.hearing_sidecars().await;
     for (held, wants) in [
-        (Mode::Exclusive, Mode::Exclusive),
-        (Mode::Exclusive, Mode::Shared),
-        (Mode::Shared, Mode::Exclusive),
+        (LockMode::Exclusive, LockMode::Exclusive),
+        (LockMode::Exclusive, LockMode::Shared),
+        (LockMode::Shared, LockMode::Exclusive),
     ] {
         let key = bed.key();
-        let hold = Attempt {
+        let hold = AcquireRequest {
             mode: held,
             ..bed.attempt(&key, &a.profile())
         };
@@ -143,9 +143,9 @@ pub async fn a_holder_is_notified_of_a_waiter(bed: &Bed) {
                 .await,
             "one that does not wait wants nothing"
         );
-        let waiting = Attempt {
+        let waiting = AcquireRequest {
             mode: wants,
-            place: waits(Duration::from_secs(3)),
+            queue_entry: waits(Duration::from_secs(3)),
             ..bed.attempt(&key, &b.profile())
         };
         b.refused(&waiting).await;
@@ -168,7 +168,7 @@ pub async fn calls_tell_the_oldest_waiter(bed: &Bed) {
     needs_queue(&profile);
     let key = bed.key();
     // Without notifications, a sidecar reads a held record once in two thirds of the ttl.
-    let hold = Attempt {
+    let hold = AcquireRequest {
         ttl: crate::conformance::bed::ttl(PATIENCE),
         ..bed.attempt(&key, &profile)
     };
@@ -178,7 +178,7 @@ pub async fn calls_tell_the_oldest_waiter(bed: &Bed) {
     assert!(
         matches!(
             renewed,
-            Renewed::Extended {
+            RenewResponse::Extended {
                 wanted: None,
                 token: None,
                 ..
@@ -186,15 +186,18 @@ pub async fn calls_tell_the_oldest_waiter(bed: &Bed) {
         ),
         "{renewed:?}"
     );
-    let waiting = |mode, seconds| Attempt {
+    let waiting = |mode, seconds| AcquireRequest {
         mode,
-        place: waits(Duration::from_secs(seconds)),
+        queue_entry: waits(Duration::from_secs(seconds)),
         ..bed.attempt(&key, &profile)
     };
-    let (older, younger) = (waiting(Mode::Shared, 40), waiting(Mode::Exclusive, 10));
+    let (older, younger) = (
+        waiting(LockMode::Shared, 40),
+        waiting(LockMode::Exclusive, 10),
+    );
     b.refused(&older).await;
     c.refused(&younger).await;
-    let check = |wanted: Option<Wanted>, mode, seconds| {
+    let check = |wanted: Option<RemoteWaiter>, mode, seconds| {
         let wanted = wanted.expect("somebody waits");
         assert_eq!(wanted.mode, mode);
         // The sidecars read their wall clocks in milliseconds, at different times.
@@ -204,7 +207,7 @@ pub async fn calls_tell_the_oldest_waiter(bed: &Bed) {
     // The sidecar may still be about to receive the change of the record.
     let start = Instant::now();
     let wanted = loop {
-        let Renewed::Extended { wanted, .. } = a.renew(&hold, granted.token).await else {
+        let RenewResponse::Extended { wanted, .. } = a.renew(&hold, granted.token).await else {
             panic!("it is held");
         };
         if wanted.is_some() || start.elapsed() > PATIENCE {
@@ -212,9 +215,9 @@ pub async fn calls_tell_the_oldest_waiter(bed: &Bed) {
         }
         sleep(Duration::from_millis(20)).await;
     };
-    check(wanted, Mode::Shared, 40);
-    check(a.take(&hold).await.wanted, Mode::Shared, 40);
+    check(wanted, LockMode::Shared, 40);
+    check(a.take(&hold).await.wanted, LockMode::Shared, 40);
     // The next hold is shared and blocks only the exclusive waiter.
     a.release(&hold, granted.token).await;
-    check(b.take(&older).await.wanted, Mode::Exclusive, 10);
+    check(b.take(&older).await.wanted, LockMode::Exclusive, 10);
 }

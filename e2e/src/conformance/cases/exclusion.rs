@@ -1,7 +1,7 @@
 //! Which holds exclude each other.
 
 use pawl_backends::Scope;
-use pawl_lock::{Key, backend::Attempt, lease::Mode};
+use pawl_lock::{Key, backend::AcquireRequest, lease::LockMode};
 
 use crate::conformance::Bed;
 
@@ -22,8 +22,8 @@ pub async fn exclusive_holds_exclude_each_other(bed: &Bed) {
 pub async fn shared_holds_share_and_exclude_exclusive(bed: &Bed) {
     let [a, b] = bed.sidecars().await;
     let key = bed.key();
-    let shared = || Attempt {
-        mode: Mode::Shared,
+    let shared = || AcquireRequest {
+        mode: LockMode::Shared,
         ..bed.attempt(&key, &a.profile())
     };
     let holds = [shared(), shared(), shared()];
@@ -45,8 +45,8 @@ pub async fn shared_holds_share_and_exclude_exclusive(bed: &Bed) {
 pub async fn an_exclusive_hold_excludes_shared(bed: &Bed) {
     let [a, b] = bed.sidecars().await;
     let (key, exclusive, token) = bed.held_by(&a).await;
-    let shared = Attempt {
-        mode: Mode::Shared,
+    let shared = AcquireRequest {
+        mode: LockMode::Shared,
         ..bed.attempt(&key, &b.profile())
     };
     b.refused(&shared).await;

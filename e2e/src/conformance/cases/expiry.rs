@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use pawl_lock::{
     Deadline,
-    backend::{Attempt, Renewed},
-    lease::Mode,
+    backend::{AcquireRequest, RenewResponse},
+    lease::LockMode,
 };
 use tokio::time::{Instant, sleep};
 
@@ -19,7 +19,7 @@ pub async fn a_hold_without_renewals_ends(bed: &Bed) {
     let [a, b] = bed.sidecars().await;
     let short = ttl(SHORT.max(a.profile().min_ttl.as_duration()));
     let key = bed.key();
-    let hold = Attempt {
+    let hold = AcquireRequest {
         ttl: short,
         ..bed.attempt(&key, &a.profile())
     };
@@ -53,7 +53,7 @@ pub async fn renewal_extends_a_hold(bed: &Bed) {
     let [a, b] = bed.sidecars().await;
     let long = Duration::from_secs(2).max(a.profile().min_ttl.as_duration());
     let key = bed.key();
-    let hold = Attempt {
+    let hold = AcquireRequest {
         ttl: ttl(long),
         ..bed.attempt(&key, &a.profile())
     };
@@ -61,7 +61,10 @@ pub async fn renewal_extends_a_hold(bed: &Bed) {
     for _ in 0..5 {
         sleep(long / 4).await;
         let renewed = a.renew(&hold, token).await;
-        assert!(matches!(renewed, Renewed::Extended { .. }), "{renewed:?}");
+        assert!(
+            matches!(renewed, RenewResponse::Extended { .. }),
+            "{renewed:?}"
+        );
         b.refused(&bed.attempt(&key, &b.profile())).await;
     }
     a.release(&hold, token).await;
@@ -70,9 +73,9 @@ pub async fn renewal_extends_a_hold(bed: &Bed) {
 /// An expired hold cannot be renewed, whether the key is free or held by another attempt.
 pub async fn a_lost_hold_is_never_renewed(bed: &Bed) {
     let [a, b] = bed.sidecars().await;
-    for mode in [Mode::Exclusive, Mode::Shared] {
+    for mode in [LockMode::Exclusive, LockMode::Shared] {
         let key = bed.key();
-        let hold = Attempt {
+        let hold = AcquireRequest {
             mode,
             ttl: ttl(SHORT.max(a.profile().min_ttl.as_duration())),
             ..bed.attempt(&key, &a.profile())
@@ -87,16 +90,28 @@ pub async fn a_lost_hold_is_never_renewed(bed: &Bed) {
         } else {
             a.release(&hold, token).await;
         }
-        assert_eq!(a.renew(&hold, token).await, Renewed::NotOwner, "{mode}");
+        assert_eq!(
+            a.renew(&hold, token).await,
+            RenewResponse::NotOwner,
+            "{mode}"
+        );
         assert!(
             b.inspect(&key).await.holders.is_empty(),
             "renewal took it again"
         );
         let other = bed.attempt(&key, &b.profile());
         let others = b.take(&other).await.token;
-        assert_eq!(a.renew(&hold, token).await, Renewed::NotOwner, "{mode}");
+        assert_eq!(
+            a.renew(&hold, token).await,
+            RenewResponse::NotOwner,
+            "{mode}"
+        );
         b.release(&other, others).await;
-        assert_eq!(a.renew(&hold, token).await, Renewed::NotOwner, "{mode}");
+        assert_eq!(
+            a.renew(&hold, token).await,
+            RenewResponse::NotOwner,
+            "{mode}"
+        );
         b.take(&bed.attempt(&key, &b.profile())).await;
     }
 }
@@ -109,12 +124,12 @@ pub async fn asking_again_extends_a_hold(bed: &Bed) {
     let [a, b] = bed.sidecars().await;
     let key = bed.key();
     let short = SHORT.max(a.profile().min_ttl.as_duration());
-    let hold = Attempt {
+    let hold = AcquireRequest {
         ttl: ttl(short),
         ..bed.attempt(&key, &a.profile())
     };
     a.take(&hold).await;
-    let longer = Attempt {
+    let longer = AcquireRequest {
         ttl: ttl(short * 20),
         ..hold
     };
@@ -129,7 +144,7 @@ pub async fn the_lock_delay_follows_a_loss(bed: &Bed) {
     let [a, b] = bed.sidecars().await;
     let key = bed.key();
     let short = SHORT.max(a.profile().min_ttl.as_duration());
-    let hold = Attempt {
+    let hold = AcquireRequest {
         ttl: ttl(short),
         ..bed.attempt(&key, &a.profile())
     };
@@ -137,7 +152,7 @@ pub async fn the_lock_delay_follows_a_loss(bed: &Bed) {
     a.take(&hold).await;
     drop(a);
     let delay = Duration::from_millis(1500);
-    let next = Attempt {
+    let next = AcquireRequest {
         lock_delay: delay,
         ..bed.attempt(&key, &b.profile())
     };
@@ -161,7 +176,7 @@ pub async fn no_lock_delay_follows_a_release(bed: &Bed) {
     let [a, b] = bed.sidecars().await;
     let (key, hold, token) = bed.held_by(&a).await;
     a.release(&hold, token).await;
-    let patient = || Attempt {
+    let patient = || AcquireRequest {
         lock_delay: Duration::from_mins(1),
         ..bed.attempt(&key, &b.profile())
     };

@@ -5,9 +5,10 @@ use std::{cell::Cell, time::Duration};
 use pawl_lock::{
     Key,
     backend::{
-        AbandonRequest, Abandoned, Acquired, Attempt, BackendEvent, Granted, Outcome, Renewed,
+        AbandonRequest, AbandonResponse, AcquireRequest, AcquireResponse, BackendEvent,
+        CallOutcome, HoldGrant, RenewResponse,
     },
-    lease::Mode,
+    lease::LockMode,
 };
 use tokio::time::{Instant, sleep, timeout};
 
@@ -18,7 +19,7 @@ use crate::conformance::{
 };
 
 /// Repeats an acquire until it is answered, because the connection may be re-established.
-async fn acquire_in_the_end(sidecar: &Sidecar, request: &Attempt) -> Acquired {
+async fn acquire_in_the_end(sidecar: &Sidecar, request: &AcquireRequest) -> AcquireResponse {
     let start = Instant::now();
     loop {
         match timeout(Duration::from_secs(1), sidecar.backend.acquire(request)).await {
@@ -31,12 +32,12 @@ async fn acquire_in_the_end(sidecar: &Sidecar, request: &Attempt) -> Acquired {
 }
 
 /// Repeats an acquire until it is granted. A server that lost holds in a restart may delay grants for a moment.
-async fn granted_in_the_end(sidecar: &Sidecar, request: &Attempt) -> Granted {
+async fn granted_in_the_end(sidecar: &Sidecar, request: &AcquireRequest) -> HoldGrant {
     let start = Instant::now();
     loop {
         match acquire_in_the_end(sidecar, request).await {
-            Acquired::Granted(granted) => return granted,
-            Acquired::Busy(busy) => assert!(start.elapsed() < PATIENCE, "still: {busy:?}"),
+            AcquireResponse::Granted(granted) => return granted,
+            AcquireResponse::Busy(busy) => assert!(start.elapsed() < PATIENCE, "still: {busy:?}"),
         }
         sleep(Duration::from_millis(10)).await;
     }
@@ -92,12 +93,15 @@ pub async fn holds_and_a_restart(bed: &Bed) {
         sleep(Duration::from_millis(10)).await;
     };
     if bed.traits().survives_restart {
-        assert!(matches!(renewed, Renewed::Extended { .. }), "{renewed:?}");
+        assert!(
+            matches!(renewed, RenewResponse::Extended { .. }),
+            "{renewed:?}"
+        );
         let busy = acquire_in_the_end(&b, &bed.attempt(&key, &b.profile())).await;
-        assert!(matches!(busy, Acquired::Busy(_)), "{busy:?}");
+        assert!(matches!(busy, AcquireResponse::Busy(_)), "{busy:?}");
         assert_eq!(a.take(&hold).await.token, token);
     } else {
-        assert_eq!(renewed, Renewed::NotOwner);
+        assert_eq!(renewed, RenewResponse::NotOwner);
         let next = granted_in_the_end(&b, &bed.attempt(&key, &b.profile())).await;
         assert!(next.token > token, "{next:?}");
     }
@@ -124,7 +128,10 @@ pub async fn calls_work_again_after_a_pause(bed: &Bed) {
     bed.server().resume();
     assert!(given_up > 0, "the pause was not felt");
     let renewed = a.renew(&hold, token).await;
-    assert!(matches!(renewed, Renewed::Extended { .. }), "{renewed:?}");
+    assert!(
+        matches!(renewed, RenewResponse::Extended { .. }),
+        "{renewed:?}"
+    );
     b.refused(&bed.attempt(&key, &b.profile())).await;
     a.release(&hold, token).await;
     b.take(&bed.attempt(&key, &b.profile())).await;
@@ -148,7 +155,7 @@ pub async fn a_call_that_was_given_up_in_a_pause_never_holds(bed: &Bed) {
     let call = timeout(Duration::from_millis(300), a.backend.acquire(&given_up)).await;
     match call {
         Err(_) => {}
-        Ok(Err(error)) => assert_eq!(error.outcome(), Outcome::Unknown, "{error}"),
+        Ok(Err(error)) => assert_eq!(error.outcome(), CallOutcome::Unknown, "{error}"),
         Ok(Ok(acquired)) => panic!("the pause was not felt: {acquired:?}"),
     }
     bed.server().resume();
@@ -227,8 +234,8 @@ async fn cycles(
         let asked = Instant::now();
         let granted = loop {
             match timeout(Duration::from_secs(1), sidecar.backend.acquire(&request)).await {
-                Ok(Ok(Acquired::Granted(granted))) => break Some(granted),
-                Ok(Ok(Acquired::Busy(_))) => break None,
+                Ok(Ok(AcquireResponse::Granted(granted))) => break Some(granted),
+                Ok(Ok(AcquireResponse::Busy(_))) => break None,
                 Ok(Err(_)) | Err(_) => {}
             }
             assert!(asked.elapsed() < PATIENCE, "it never answers again");
@@ -241,7 +248,7 @@ async fn cycles(
             counts.granted.set(counts.granted.get() + 1);
             beliefs.push(Belief {
                 key: 0,
-                mode: Mode::Exclusive,
+                mode: LockMode::Exclusive,
                 token: granted.token,
                 asked,
                 granted: since,
@@ -253,7 +260,7 @@ async fn cycles(
     beliefs
 }
 
-async fn abandon_in_the_end(sidecar: &Sidecar, request: &Attempt) {
+async fn abandon_in_the_end(sidecar: &Sidecar, request: &AcquireRequest) {
     let abandon = AbandonRequest {
         key: request.key.clone(),
         hold: request.hold,
@@ -263,7 +270,7 @@ async fn abandon_in_the_end(sidecar: &Sidecar, request: &Attempt) {
     let start = Instant::now();
     while !matches!(
         timeout(Duration::from_secs(1), sidecar.backend.abandon(&abandon)).await,
-        Ok(Ok(Abandoned::Settled))
+        Ok(Ok(AbandonResponse::Settled))
     ) {
         assert!(
             start.elapsed() < PATIENCE,

@@ -5,8 +5,8 @@ use std::{cell::Cell, time::Duration};
 use futures::future::join_all;
 use pawl_lock::{
     Deadline, Key,
-    backend::{Acquired, Attempt},
-    lease::Mode,
+    backend::{AcquireRequest, AcquireResponse},
+    lease::LockMode,
 };
 use rand::RngExt as _;
 use tokio::time::{Instant, sleep, timeout};
@@ -24,22 +24,22 @@ const GRANTS: u32 = 20;
 
 /// Four sidecars contend for two keys.
 pub async fn exclusive_holds_under_fire(bed: &Bed) {
-    fire(bed, |_| Mode::Exclusive).await;
+    fire(bed, |_| LockMode::Exclusive).await;
 }
 
 /// The same, with two thirds of the attempts shared.
 pub async fn shared_and_exclusive_holds_under_fire(bed: &Bed) {
     fire(bed, |n| {
         if n.is_multiple_of(3) {
-            Mode::Exclusive
+            LockMode::Exclusive
         } else {
-            Mode::Shared
+            LockMode::Shared
         }
     })
     .await;
 }
 
-async fn fire(bed: &Bed, mode: fn(u32) -> Mode) {
+async fn fire(bed: &Bed, mode: fn(u32) -> LockMode) {
     let sidecars = bed.sidecars::<4>().await;
     let keys = [bed.key(), bed.key()];
     let (start, grants) = (Instant::now(), Cell::new(0));
@@ -63,7 +63,7 @@ async fn fighter(
     bed: &Bed,
     sidecar: &Sidecar,
     keys: &[Key],
-    mode: fn(u32) -> Mode,
+    mode: fn(u32) -> LockMode,
     grants: &Cell<u32>,
     is_over: impl Fn() -> bool,
 ) -> Vec<Belief> {
@@ -71,13 +71,13 @@ async fn fighter(
     while !is_over() {
         let dice: u32 = rand::rng().random_range(0..1000);
         let key = dice as usize % keys.len();
-        let request = Attempt {
+        let request = AcquireRequest {
             mode: mode(dice),
             ttl: ttl(LONG),
             ..bed.attempt(&keys[key], &sidecar.profile())
         };
         let asked = Instant::now();
-        let Acquired::Granted(grant) = sidecar.acquire(&request).await else {
+        let AcquireResponse::Granted(grant) = sidecar.acquire(&request).await else {
             sleep(Duration::from_micros(u64::from(dice) * 5)).await;
             continue;
         };
@@ -109,7 +109,7 @@ async fn fighter(
 /// Eight waiters of four sidecars in one queue. Each waits for its turn, polls occasionally, and is served.
 pub async fn waiters_under_fire_are_all_served(bed: &Bed) {
     let sidecars = bed.hearing_sidecars::<4>().await;
-    if !sidecars[0].profile().is_queued {
+    if !sidecars[0].profile().has_queue {
         does_not_apply("it has no queue");
     }
     let keys = [bed.key(), bed.key()];
@@ -140,11 +140,11 @@ async fn queuer(
         let came = Instant::now();
         let mut request = bed.attempt(key, &sidecar.profile());
         let (asked, grant) = loop {
-            request.place = waits(came.elapsed());
+            request.queue_entry = waits(came.elapsed());
             let asked = Instant::now();
             match sidecar.acquire(&request).await {
-                Acquired::Granted(grant) => break (asked, grant),
-                Acquired::Busy(_) => {
+                AcquireResponse::Granted(grant) => break (asked, grant),
+                AcquireResponse::Busy(_) => {
                     let is_it = |event: &_| is_turn(event, key);
                     drop(timeout(Duration::from_millis(250), sidecar.hears(PATIENCE, is_it)).await);
                     sidecar.forget();

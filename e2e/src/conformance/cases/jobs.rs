@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use pawl_lock::{
     BackendToken, Deadline, FencingToken, Key,
-    backend::{Attempt, NewMark, ReleaseRequest, Renewed},
+    backend::{AcquireRequest, NewMark, ReleaseRequest, RenewResponse},
 };
 use tokio::time::{Instant, sleep};
 
@@ -13,7 +13,7 @@ use crate::conformance::{
     bed::{LONG, PATIENCE, SHORT, answer},
 };
 
-fn mark_of(hold: &Attempt, token: BackendToken, keep: Duration) -> NewMark {
+fn mark_of(hold: &AcquireRequest, token: BackendToken, keep: Duration) -> NewMark {
     NewMark {
         hold: hold.hold,
         token: token.lease(7).expect("a hold has more leases"),
@@ -82,14 +82,14 @@ pub async fn a_mark_ends_after_its_time(bed: &Bed) {
 /// afterwards gets the key.
 pub async fn a_key_stays_closed_for_the_rest_of_its_min_hold(bed: &Bed) {
     let [a, b] = bed.sidecars().await;
-    let rest = async |hold: &Attempt, token| {
+    let rest = async |hold: &AcquireRequest, token| {
         let release = ReleaseRequest {
             key: hold.key.clone(),
             hold: hold.hold,
             mode: hold.mode,
             token,
             next: None,
-            rest: SHORT,
+            remaining_min_hold: SHORT,
         };
         assert!(
             answer("release", a.backend.release(&release))
@@ -103,10 +103,10 @@ pub async fn a_key_stays_closed_for_the_rest_of_its_min_hold(bed: &Bed) {
     a.renew(&hold, token).await;
     let asked = Instant::now();
     rest(&hold, token).await;
-    assert_eq!(a.renew(&hold, token).await, Renewed::NotOwner);
+    assert_eq!(a.renew(&hold, token).await, RenewResponse::NotOwner);
     drop(a);
 
-    let next = |key| Attempt {
+    let next = |key| AcquireRequest {
         lock_delay: LONG,
         ..bed.attempt(key, &b.profile())
     };

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use pawl_lock::{
-    backend::{Attempt, Renewed},
-    lease::Mode,
+    backend::{AcquireRequest, RenewResponse},
+    lease::LockMode,
 };
 
 use crate::conformance::{
@@ -16,14 +16,14 @@ use crate::conformance::{
 /// the call that extended it.
 pub async fn a_late_call_shortens_nothing(bed: &Bed) {
     let [a, b] = bed.sidecars().await;
-    for mode in [Mode::Exclusive, Mode::Shared] {
+    for mode in [LockMode::Exclusive, LockMode::Shared] {
         let key = bed.key();
-        let short = Attempt {
+        let short = AcquireRequest {
             mode,
             ttl: ttl(SHORT.max(a.profile().min_ttl.as_duration())),
             ..bed.attempt(&key, &a.profile())
         };
-        let long = Attempt {
+        let long = AcquireRequest {
             ttl: ttl(LONG),
             ..short.clone()
         };
@@ -39,7 +39,10 @@ pub async fn a_late_call_shortens_nothing(bed: &Bed) {
         };
         for late in ["a late renewal", "a late acquire"] {
             let renewed = a.renew(&long, token).await;
-            assert!(matches!(renewed, Renewed::Extended { .. }), "{renewed:?}");
+            assert!(
+                matches!(renewed, RenewResponse::Extended { .. }),
+                "{renewed:?}"
+            );
             expires_in("a renewal").await;
             if late == "a late renewal" {
                 a.renew(&short, token).await;

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use pawl_lock::{
     Owner,
-    backend::{Acquired, Attempt, Place},
-    lease::{Mode, Order},
+    backend::{AcquireRequest, AcquireResponse, QueueEntry},
+    lease::{LockMode, QueueOrder},
 };
 use tokio::time::{Instant, sleep};
 
@@ -68,7 +68,7 @@ pub async fn fifo_keeps_newcomers_behind_waiters(bed: &Bed) {
     let profile = a.profile();
     needs_queue(&profile);
     let (key, hold, token) = bed.held_by(&a).await;
-    let waiting = Attempt {
+    let waiting = AcquireRequest {
         owner: Owner::try_new("the waiter").expect("a name"),
         ..bed.waiter(&key, &profile, Duration::ZERO)
     };
@@ -89,9 +89,9 @@ pub async fn fifo_keeps_newcomers_behind_waiters(bed: &Bed) {
 pub async fn any_lets_newcomers_in(bed: &Bed) {
     let [a, b] = bed.sidecars().await;
     let key = bed.key();
-    let any = |place| Attempt {
-        order: Order::Any,
-        place,
+    let any = |place| AcquireRequest {
+        order: QueueOrder::Any,
+        queue_entry: place,
         ..bed.attempt(&key, &a.profile())
     };
     let hold = any(None);
@@ -100,7 +100,7 @@ pub async fn any_lets_newcomers_in(bed: &Bed) {
     b.refused(&waiting).await;
     a.release(&hold, token).await;
     let newcomer = any(None);
-    if let Acquired::Granted(granted) = a.acquire(&newcomer).await {
+    if let AcquireResponse::Granted(granted) = a.acquire(&newcomer).await {
         b.refused(&waiting).await;
         a.release(&newcomer, granted.token).await;
         b.take_in_the_end(&waiting, PATIENCE).await;
@@ -116,11 +116,11 @@ pub async fn a_dead_place_does_not_block(bed: &Bed) {
     needs_queue(&profile);
     let (key, hold, token) = bed.held_by(&a).await;
     let keep = Duration::from_millis(1500);
-    let dead = Attempt {
-        place: Some(Place {
+    let dead = AcquireRequest {
+        queue_entry: Some(QueueEntry {
             age: Duration::from_secs(10),
-            keep,
-            request: 0,
+            ttl: keep,
+            sequence: 0,
         }),
         ..bed.attempt(&key, &profile)
     };
@@ -147,8 +147,8 @@ pub async fn a_try_gives_up_the_place(bed: &Bed) {
     let (key, hold, token) = bed.held_by(&a).await;
     let waiting = bed.waiter(&key, &profile, Duration::ZERO);
     b.refused(&waiting).await;
-    let last_try = Attempt {
-        place: None,
+    let last_try = AcquireRequest {
+        queue_entry: None,
         ..waiting.clone()
     };
     b.refused(&last_try).await;
@@ -161,15 +161,15 @@ pub async fn a_try_gives_up_the_place(bed: &Bed) {
 pub async fn shared_newcomers_do_not_starve_an_exclusive_waiter(bed: &Bed) {
     let [a, b, c] = bed.sidecars().await;
     let key = bed.key();
-    let shared = || Attempt {
-        mode: Mode::Shared,
-        order: Order::Any,
+    let shared = || AcquireRequest {
+        mode: LockMode::Shared,
+        order: QueueOrder::Any,
         ..bed.attempt(&key, &a.profile())
     };
     let hold = shared();
     let token = a.take(&hold).await.token;
-    let waiting = Attempt {
-        order: Order::Any,
+    let waiting = AcquireRequest {
+        order: QueueOrder::Any,
         ..bed.waiter(&key, &b.profile(), Duration::from_secs(1))
     };
     b.refused(&waiting).await;
@@ -184,9 +184,9 @@ pub async fn shared_waiters_do_not_pass_an_exclusive_one(bed: &Bed) {
     let profile = a.profile();
     needs_queue(&profile);
     let key = bed.key();
-    let shared = |place| Attempt {
-        mode: Mode::Shared,
-        place,
+    let shared = |place| AcquireRequest {
+        mode: LockMode::Shared,
+        queue_entry: place,
         ..bed.attempt(&key, &profile)
     };
     let hold = shared(None);
@@ -210,13 +210,16 @@ pub async fn shared_heads_are_served_together(bed: &Bed) {
     let profile = a.profile();
     needs_queue(&profile);
     let (key, hold, token) = bed.held_by(&a).await;
-    let waiting = |mode, age| Attempt {
+    let waiting = |mode, age| AcquireRequest {
         mode,
-        place: waits(Duration::from_millis(age)),
+        queue_entry: waits(Duration::from_millis(age)),
         ..bed.attempt(&key, &profile)
     };
-    let heads = [waiting(Mode::Shared, 900), waiting(Mode::Shared, 600)];
-    let exclusive = waiting(Mode::Exclusive, 300);
+    let heads = [
+        waiting(LockMode::Shared, 900),
+        waiting(LockMode::Shared, 600),
+    ];
+    let exclusive = waiting(LockMode::Exclusive, 300);
     b.refused(&heads[0]).await;
     c.refused(&heads[1]).await;
     c.refused(&exclusive).await;

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use pawl_lock::{
     FencingToken, Key,
-    backend::{Attempt, FenceVerdict, Renewed},
-    lease::Mode,
+    backend::{AcquireRequest, FenceResult, RenewResponse},
+    lease::LockMode,
 };
 
 use crate::conformance::{
@@ -19,8 +19,8 @@ pub async fn inspect_shows_holders_and_waiters(bed: &Bed) {
     let key = bed.key();
     let seen = a.inspect(&key).await;
     assert!(seen.holders.is_empty() && seen.waiters == 0, "{seen:?}");
-    let shared = |name| Attempt {
-        mode: Mode::Shared,
+    let shared = |name| AcquireRequest {
+        mode: LockMode::Shared,
         owner: owner(name),
         ..bed.attempt(&key, &a.profile())
     };
@@ -33,7 +33,7 @@ pub async fn inspect_shows_holders_and_waiters(bed: &Bed) {
     for (sidecar, hold) in &holds {
         sidecar.take(hold).await;
     }
-    if a.profile().is_queued {
+    if a.profile().has_queue {
         let waiting = bed.waiter(&key, &a.profile(), Duration::ZERO);
         a.refused(&waiting).await;
         assert_eq!(b.inspect(&key).await.waiters, 1);
@@ -43,7 +43,7 @@ pub async fn inspect_shows_holders_and_waiters(bed: &Bed) {
     let owners: Vec<&str> = seen.iter().map(|holder| holder.owner.as_str()).collect();
     assert_eq!(owners, ["with a blank, a | and a \"", &long]);
     for holder in &seen {
-        assert_eq!(holder.mode, Mode::Shared);
+        assert_eq!(holder.mode, LockMode::Shared);
         assert!(
             holder
                 .held_for
@@ -60,9 +60,9 @@ pub async fn inspect_shows_holders_and_waiters(bed: &Bed) {
 /// A renewal may change the owner, because another lease uses the hold.
 pub async fn renewal_shows_the_new_owner(bed: &Bed) {
     let [a, b] = bed.sidecars().await;
-    for mode in [Mode::Exclusive, Mode::Shared] {
+    for mode in [LockMode::Exclusive, LockMode::Shared] {
         let key = bed.key();
-        let hold = Attempt {
+        let hold = AcquireRequest {
             mode,
             owner: owner("before"),
             ..bed.attempt(&key, &a.profile())
@@ -71,7 +71,10 @@ pub async fn renewal_shows_the_new_owner(bed: &Bed) {
         let mut renew = renewal(&hold, token);
         renew.owner = owner("after");
         let renewed = a.backend.renew(&renew).await.expect("it is answered");
-        assert!(matches!(renewed, Renewed::Extended { .. }), "{renewed:?}");
+        assert!(
+            matches!(renewed, RenewResponse::Extended { .. }),
+            "{renewed:?}"
+        );
         assert_eq!(
             b.inspect(&key).await.holders[0].owner,
             owner("after"),
@@ -84,7 +87,7 @@ pub async fn renewal_shows_the_new_owner(bed: &Bed) {
 pub async fn busy_shows_the_holder(bed: &Bed) {
     let [a, b] = bed.sidecars().await;
     let key = bed.key();
-    let hold = Attempt {
+    let hold = AcquireRequest {
         owner: owner("the holder"),
         ..bed.attempt(&key, &a.profile())
     };
@@ -93,7 +96,7 @@ pub async fn busy_shows_the_holder(bed: &Bed) {
     let holder = busy.holder.expect("there is a holder");
     assert_eq!(
         (holder.owner, holder.mode),
-        (owner("the holder"), Mode::Exclusive)
+        (owner("the holder"), LockMode::Exclusive)
     );
     assert!(holder.token.is_none_or(|shown| shown == token));
     assert!(holder.held_for.is_some());
@@ -104,7 +107,7 @@ pub async fn busy_shows_the_holder(bed: &Bed) {
     );
 }
 
-async fn present(sidecar: &Sidecar, key: &Key, token: u64) -> FenceVerdict {
+async fn present(sidecar: &Sidecar, key: &Key, token: u64) -> FenceResult {
     let token = FencingToken::try_new(token).expect("a valid token");
     sidecar
         .backend
@@ -113,8 +116,8 @@ async fn present(sidecar: &Sidecar, key: &Key, token: u64) -> FenceVerdict {
         .expect("the fence answers")
 }
 
-fn stale(highest: u64) -> FenceVerdict {
-    FenceVerdict::Stale {
+fn stale(highest: u64) -> FenceResult {
+    FenceResult::Stale {
         highest: FencingToken::try_new(highest).expect("a valid token"),
     }
 }
@@ -125,19 +128,19 @@ pub async fn a_fence_remembers_the_highest(bed: &Bed) {
     let (key, other) = (bed.key(), bed.key());
     let most = FencingToken::MAX.get();
     for (token, verdict) in [
-        (10, FenceVerdict::Newest),
-        (10, FenceVerdict::Newest),
+        (10, FenceResult::Newest),
+        (10, FenceResult::Newest),
         (9, stale(10)),
-        (11, FenceVerdict::Newest),
+        (11, FenceResult::Newest),
         (10, stale(11)),
-        (most - 1, FenceVerdict::Newest),
+        (most - 1, FenceResult::Newest),
         (most - 2, stale(most - 1)),
-        (most, FenceVerdict::Newest),
+        (most, FenceResult::Newest),
         (most - 1, stale(most)),
     ] {
         assert_eq!(present(&a, &key, token).await, verdict, "token {token}");
     }
-    assert_eq!(present(&a, &other, 1).await, FenceVerdict::Newest);
+    assert_eq!(present(&a, &other, 1).await, FenceResult::Newest);
 }
 
 /// All sidecars share the fence, and it does not depend on holds or waiters.
@@ -145,9 +148,9 @@ pub async fn a_fence_is_shared_by_all_sidecars(bed: &Bed) {
     let [a, b] = bed.sidecars().await;
     let key = bed.key();
     a.take(&bed.attempt(&key, &a.profile())).await;
-    assert_eq!(present(&a, &key, 1000).await, FenceVerdict::Newest);
+    assert_eq!(present(&a, &key, 1000).await, FenceResult::Newest);
     assert_eq!(present(&b, &key, 999).await, stale(1000));
-    assert_eq!(present(&b, &key, 1001).await, FenceVerdict::Newest);
+    assert_eq!(present(&b, &key, 1001).await, FenceResult::Newest);
     assert_eq!(present(&a, &key, 1000).await, stale(1001));
 }
 

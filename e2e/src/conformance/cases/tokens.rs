@@ -2,8 +2,8 @@
 
 use pawl_lock::{
     BackendToken,
-    backend::{Attempt, RenewRequest, Renewed},
-    lease::Mode,
+    backend::{AcquireRequest, RenewRequest, RenewResponse},
+    lease::LockMode,
 };
 
 use crate::conformance::{
@@ -14,9 +14,9 @@ use crate::conformance::{
 /// A repeated acquire returns the token of the lost answer.
 pub async fn asking_again_has_the_same_token(bed: &Bed) {
     let [a, b] = bed.sidecars().await;
-    for mode in [Mode::Exclusive, Mode::Shared] {
+    for mode in [LockMode::Exclusive, LockMode::Shared] {
         let key = bed.key();
-        let hold = Attempt {
+        let hold = AcquireRequest {
             mode,
             ..bed.attempt(&key, &a.profile())
         };
@@ -59,7 +59,7 @@ pub async fn tokens_climb_across_sidecars_and_expiry(bed: &Bed) {
             .token;
         climbs(token);
         a.release(&hold, token).await;
-        let dying = Attempt {
+        let dying = AcquireRequest {
             ttl: ttl(SHORT.max(b.profile().min_ttl.as_duration())),
             ..bed.attempt(&key, &b.profile())
         };
@@ -74,8 +74,8 @@ pub async fn shared_tokens_are_unique_and_climb(bed: &Bed) {
     let mut last = None;
     for _ in 0..10 {
         for sidecar in [&a, &b] {
-            let hold = Attempt {
-                mode: Mode::Shared,
+            let hold = AcquireRequest {
+                mode: LockMode::Shared,
                 ..bed.attempt(&key, &a.profile())
             };
             let token = sidecar.take(&hold).await.token;
@@ -89,9 +89,9 @@ pub async fn shared_tokens_are_unique_and_climb(bed: &Bed) {
 /// it.
 pub async fn a_renewal_brings_a_new_token(bed: &Bed) {
     let [a, b] = bed.sidecars().await;
-    for mode in [Mode::Shared, Mode::Exclusive] {
+    for mode in [LockMode::Shared, LockMode::Exclusive] {
         let key = bed.key();
-        let of = |sidecar: &Sidecar| Attempt {
+        let of = |sidecar: &Sidecar| AcquireRequest {
             mode,
             ..bed.attempt(&key, &sidecar.profile())
         };
@@ -99,18 +99,18 @@ pub async fn a_renewal_brings_a_new_token(bed: &Bed) {
         let mut own = a.take(&hold).await.token;
         let mut last = own;
         for _ in 0..5 {
-            if mode == Mode::Shared {
+            if mode == LockMode::Shared {
                 let other = of(&b);
                 let token = b.take(&other).await.token;
                 assert!(token > last, "{token} after {last}");
                 last = token;
             }
             let request = RenewRequest {
-                is_token_wanted: true,
+                needs_new_token: true,
                 ..renewal(&hold, own)
             };
             let renewed = a.backend.renew(&request).await;
-            let Ok(Renewed::Extended {
+            let Ok(RenewResponse::Extended {
                 token: Some(token), ..
             }) = renewed
             else {

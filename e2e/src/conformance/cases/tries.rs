@@ -1,6 +1,6 @@
 //! The facts of a hold that a refused try sees.
 
-use pawl_lock::backend::Attempt;
+use pawl_lock::backend::AcquireRequest;
 
 use crate::conformance::Bed;
 
@@ -9,7 +9,7 @@ pub async fn a_hold_shows_whether_it_may_be_idle(bed: &Bed) {
     let [a, b] = bed.sidecars().await;
     for may_idle in [false, true] {
         let key = bed.key();
-        let hold = Attempt {
+        let hold = AcquireRequest {
             may_idle,
             ..bed.attempt(&key, &a.profile())
         };

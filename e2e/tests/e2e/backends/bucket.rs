@@ -13,9 +13,9 @@ use pawl_e2e::server::{
 };
 use pawl_kit::secrets::{Fingerprint, Secret};
 use pawl_lock::{
-    backend::{Category, Renewed},
-    profile::Profile,
-    record::{Floor, Form as _, MAX_BYTES},
+    backend::{ErrorCategory, RenewResponse},
+    profile::BackendProfile,
+    record::{FloorRecord, MAX_BYTES, RecordCodec as _},
 };
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
@@ -39,7 +39,7 @@ fn sidecar(config: BucketConfig) -> Sidecar {
 }
 
 /// Both the check and an acquire fail with this text.
-async fn is_refused(config: BucketConfig, category: Category, says: &str) {
+async fn is_refused(config: BucketConfig, category: ErrorCategory, says: &str) {
     let sidecar = sidecar(config);
     for error in [
         sidecar.fails(&attempt(60)).await,
@@ -61,7 +61,7 @@ async fn a_cycle_is_two_round_trips_and_three_for_an_unknown_key() {
         a.let_go(&hold, a.take(&hold).await).await;
     };
     assert_eq!(round_trips(cycle).await, 3);
-    assert_eq!(round_trips(cycle).await, Profile::BUCKET.round_trips);
+    assert_eq!(round_trips(cycle).await, BackendProfile::BUCKET.round_trips);
 }
 
 #[tokio::test]
@@ -81,7 +81,7 @@ async fn faults_of_the_policy_are_named_and_a_new_secret_is_used_at_once() {
             url,
             ..good.clone()
         },
-        Category::Config,
+        ErrorCategory::Config,
         "does not exist",
     )
     .await;
@@ -90,7 +90,7 @@ async fn faults_of_the_policy_are_named_and_a_new_secret_is_used_at_once() {
             region,
             ..good.clone()
         },
-        Category::Config,
+        ErrorCategory::Config,
         "correct region",
     )
     .await;
@@ -100,7 +100,7 @@ async fn faults_of_the_policy_are_named_and_a_new_secret_is_used_at_once() {
             url,
             ..good.clone()
         },
-        Category::Config,
+        ErrorCategory::Config,
         "JSON key",
     )
     .await;
@@ -113,7 +113,12 @@ async fn faults_of_the_policy_are_named_and_a_new_secret_is_used_at_once() {
         }))
     });
     good.files = Arc::new(move || Some(Fingerprint::of(&*version.lock())));
-    is_refused(good.clone(), Category::Config, "refuses the credentials").await;
+    is_refused(
+        good.clone(),
+        ErrorCategory::Config,
+        "refuses the credentials",
+    )
+    .await;
     let a = sidecar(good);
     a.fails(&attempt(60)).await;
     *file.lock() = bucket::IDENTITY[1].1;
@@ -133,21 +138,26 @@ async fn servers_that_cannot_keep_locks_are_named() {
         (
             (404, "<Code>NoSuchKey</Code>"),
             (412, ""),
-            Category::Config,
+            ErrorCategory::Config,
             "(If-Match) holds",
         ),
-        (denied, denied, Category::Config, "get, put and delete"),
-        (expired, expired, Category::Config, "expired credentials"),
+        (denied, denied, ErrorCategory::Config, "get, put and delete"),
+        (
+            expired,
+            expired,
+            ErrorCategory::Config,
+            "expired credentials",
+        ),
         (
             (404, "<html>"),
             (405, "<html>"),
-            Category::Config,
+            ErrorCategory::Config,
             "check endpoint",
         ),
         (
             (404, "<Code>NoSuchKey</Code>"),
             (200, ""),
-            Category::Unsafe,
+            ErrorCategory::Unsafe,
             "two holders",
         ),
     ] {
@@ -178,7 +188,7 @@ async fn an_object_that_is_deleted_or_no_record_is_noticed() {
     let path = format!("/{}", object.replace(',', "%2C"));
     server.request("DELETE", &path, "").unwrap();
     let start = Instant::now();
-    while a.renew(&hold, granted).await.unwrap() != Renewed::NotOwner {
+    while a.renew(&hold, granted).await.unwrap() != RenewResponse::NotOwner {
         assert!(start.elapsed() < hold.ttl.as_duration(), "it is still held");
         sleep(Duration::from_millis(200)).await;
     }
@@ -229,7 +239,7 @@ async fn unused_objects_are_deleted_only_where_the_server_compares_versions() {
     let floor = seaweed
         .request("GET", "/pawl/team%2Cjobs/floor", "")
         .unwrap();
-    let floor = Floor::parse(floor.as_bytes()).unwrap();
+    let floor = FloorRecord::parse(floor.as_bytes()).unwrap();
     assert!(floor.token >= sidecars[1].1.get(), "{floor:?}");
     for (a, token) in sidecars {
         assert!(a.take(&on_key("free", attempt(60))).await.token > token);

@@ -17,7 +17,7 @@ use pawl_e2e::server::{
 use pawl_kit::clock::Clock;
 use pawl_lock::{
     Backend, BackendToken, FencingToken, Key,
-    backend::{Acquired, FenceVerdict, NewMark, ReleaseRequest, Renewed},
+    backend::{AcquireResponse, FenceResult, NewMark, ReleaseRequest, RenewResponse},
 };
 use tokio::time::{Instant, sleep};
 
@@ -61,7 +61,7 @@ async fn assert_records_survive(name: &str, writer: &Sidecar, reader: &Sidecar) 
 
     let min_hold = on_own_key("min-hold", 60);
     let early_release = ReleaseRequest {
-        rest: MINUTE,
+        remaining_min_hold: MINUTE,
         ..release(&min_hold, writer.take(&min_hold).await)
     };
     writer.backend.release(&early_release).await.unwrap();
@@ -72,17 +72,20 @@ async fn assert_records_survive(name: &str, writer: &Sidecar, reader: &Sidecar) 
     let start = Instant::now();
     while start.elapsed() < UNUSED_AFTER * 4 {
         let renewed = writer.renew(&held, granted).await.unwrap();
-        assert_ne!(renewed, Renewed::NotOwner, "{name}: the lease ended");
+        assert_ne!(renewed, RenewResponse::NotOwner, "{name}: the lease ended");
         reader.refused(&on_own_key("held", 5)).await;
         sleep(Duration::from_millis(500)).await;
     }
 
     let stale = reader.backend.fence(&fenced, FencingToken::MIN).await;
-    assert_eq!(stale.unwrap(), FenceVerdict::Stale { highest }, "{name}");
+    assert_eq!(stale.unwrap(), FenceResult::Stale { highest }, "{name}");
     let mark = reader.backend.mark(&job.key, None).await.unwrap();
     assert!(mark.is_some(), "{name}: the mark is gone");
     let acquired = reader.ask(&on_own_key("min-hold", 60)).await.unwrap();
-    assert!(matches!(acquired, Acquired::Busy(_)), "{name}: minHold");
+    assert!(
+        matches!(acquired, AcquireResponse::Busy(_)),
+        "{name}: minHold"
+    );
     assert_token_is_current(granted.token);
 }
 

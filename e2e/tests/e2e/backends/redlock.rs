@@ -16,11 +16,11 @@ use pawl_lock::{
     Backend, BackendError, BackendToken, Deadline, FencingToken, HoldId, Key, Namespace, Owner,
     PolicyName, Ttl,
     backend::{
-        AbandonRequest, Abandoned, Acquired, Attempt, FenceVerdict, Granted, Outcome,
-        ReleaseRequest, RenewRequest, Renewed,
+        AbandonRequest, AbandonResponse, AcquireRequest, AcquireResponse, CallOutcome, FenceResult,
+        HoldGrant, ReleaseRequest, RenewRequest, RenewResponse,
     },
-    lease::{Mode, Order},
-    profile::Profile,
+    lease::{LockMode, QueueOrder},
+    profile::BackendProfile,
 };
 use tokio::time::{Instant, sleep};
 
@@ -54,34 +54,34 @@ async fn configured(config: RedlockConfig) -> Arc<Redlock> {
     Arc::new(backend)
 }
 
-fn attempt(ttl: Duration) -> Attempt {
-    Attempt {
+fn attempt(ttl: Duration) -> AcquireRequest {
+    AcquireRequest {
         key: Key::try_new("key/a").unwrap(),
         hold: HoldId::from_bits(rand::random()),
-        mode: Mode::Exclusive,
+        mode: LockMode::Exclusive,
         ttl: Ttl::try_new(ttl).unwrap(),
-        order: Order::Any,
-        place: None,
+        order: QueueOrder::Any,
+        queue_entry: None,
         lock_delay: Duration::ZERO,
         may_idle: false,
         owner: Owner::try_new("somebody").unwrap(),
     }
 }
 
-async fn ask(backend: &Redlock, request: &Attempt) -> Result<Acquired, BackendError> {
+async fn ask(backend: &Redlock, request: &AcquireRequest) -> Result<AcquireResponse, BackendError> {
     Backend::acquire(backend, request).await
 }
 
-async fn take(backend: &Redlock, request: &Attempt) -> Granted {
+async fn take(backend: &Redlock, request: &AcquireRequest) -> HoldGrant {
     match ask(backend, request).await {
-        Ok(Acquired::Granted(granted)) => granted,
+        Ok(AcquireResponse::Granted(granted)) => granted,
         other => panic!("it is not granted: {other:?}"),
     }
 }
 
-async fn let_go(backend: &Redlock, of: &Attempt, granted: Granted) -> bool {
+async fn let_go(backend: &Redlock, of: &AcquireRequest, granted: HoldGrant) -> bool {
     let release = ReleaseRequest {
-        rest: Duration::ZERO,
+        remaining_min_hold: Duration::ZERO,
         key: of.key.clone(),
         hold: of.hold,
         mode: of.mode,
@@ -92,9 +92,9 @@ async fn let_go(backend: &Redlock, of: &Attempt, granted: Granted) -> bool {
     released.unwrap().was_owner
 }
 
-async fn renew(backend: &Redlock, of: &Attempt, granted: Granted) -> Renewed {
+async fn renew(backend: &Redlock, of: &AcquireRequest, granted: HoldGrant) -> RenewResponse {
     let renew = RenewRequest {
-        is_token_wanted: false,
+        needs_new_token: false,
         is_confirming: false,
         key: of.key.clone(),
         hold: of.hold,
@@ -150,12 +150,12 @@ async fn two_of_five_nodes_down_have_no_effect() {
         last = Some(granted.token);
         assert!(matches!(
             renew(&a, &hold, granted).await,
-            Renewed::Extended { .. }
+            RenewResponse::Extended { .. }
         ));
         let other = attempt(Duration::from_secs(60));
         assert!(matches!(
             ask(&b, &other).await,
-            Ok(Acquired::Busy(_)) | Err(_)
+            Ok(AcquireResponse::Busy(_)) | Err(_)
         ));
         assert!(let_go(&a, &hold, granted).await);
     }
@@ -167,7 +167,7 @@ async fn two_of_five_nodes_down_have_no_effect() {
     );
     let token = FencingToken::try_new(9).unwrap();
     let key = Key::try_new("key/a").unwrap();
-    assert_eq!(a.fence(&key, token).await.unwrap(), FenceVerdict::Newest);
+    assert_eq!(a.fence(&key, token).await.unwrap(), FenceResult::Newest);
     let findings = b.check().await.unwrap();
     assert!(
         findings
@@ -197,7 +197,7 @@ async fn a_late_grant_is_released() {
     assert!(futures::poll!(&mut call).is_pending());
     hand.advance(Deadline::validity(hold.ttl));
     let error = call.await.unwrap_err();
-    assert_eq!(error.outcome(), Outcome::NotApplied, "{error}");
+    assert_eq!(error.outcome(), CallOutcome::NotApplied, "{error}");
     until("nothing is left", || !nodes.iter().any(is_there)).await;
 }
 
@@ -215,7 +215,7 @@ async fn three_of_five_nodes_down_are_an_error_at_once() {
     let error = ask(&a, &hold).await.unwrap_err();
     let took = start.elapsed();
     assert!(took < NODE_TIMEOUT + SLACK, "{took:?}");
-    assert_eq!(error.outcome(), Outcome::Unknown, "{error}");
+    assert_eq!(error.outcome(), CallOutcome::Unknown, "{error}");
     assert!(!is_there(&nodes[3]) && !is_there(&nodes[4]));
     // The hanging node executes the call when it resumes, and then the compensation.
     nodes[1].resume();
@@ -228,7 +228,7 @@ async fn three_of_five_nodes_down_are_an_error_at_once() {
     let start = Instant::now();
     while !matches!(
         ask(&a, &attempt(Duration::from_secs(60))).await,
-        Ok(Acquired::Granted(_))
+        Ok(AcquireResponse::Granted(_))
     ) {
         assert!(start.elapsed() < SLACK * 5, "it is not free after the heal");
     }
@@ -239,7 +239,7 @@ async fn three_of_five_nodes_down_are_an_error_at_once() {
 async fn an_attempt_at_hung_servers_is_settled_by_a_majority() {
     let nodes = RedisNodes::start(5);
     let a = backend(nodes.urls(), Duration::from_millis(100)).await;
-    let abandon = |of: &Attempt| AbandonRequest {
+    let abandon = |of: &AcquireRequest| AbandonRequest {
         key: of.key.clone(),
         hold: of.hold,
         mode: of.mode,
@@ -251,10 +251,10 @@ async fn an_attempt_at_hung_servers_is_settled_by_a_majority() {
     let hold = attempt(Duration::from_secs(60));
     ask(&a, &hold).await.unwrap_err();
     let unsettled = a.abandon(&abandon(&hold)).await.unwrap();
-    assert_eq!(unsettled, Abandoned::Unsettled, "two are no majority");
+    assert_eq!(unsettled, AbandonResponse::Unsettled, "two are no majority");
     nodes[0].resume();
     let start = Instant::now();
-    while a.abandon(&abandon(&hold)).await.unwrap() != Abandoned::Settled {
+    while a.abandon(&abandon(&hold)).await.unwrap() != AbandonResponse::Settled {
         assert!(start.elapsed() < PATIENCE);
     }
     nodes[1].resume();
@@ -288,7 +288,7 @@ async fn a_node_that_restarted_empty_does_not_count_at_first() {
     let mut refused = 0;
     let second = loop {
         match ask(&b, &attempt(max_ttl)).await {
-            Ok(Acquired::Granted(granted)) => break granted,
+            Ok(AcquireResponse::Granted(granted)) => break granted,
             other => {
                 refused += 1;
                 if let Err(error) = other {
@@ -348,7 +348,7 @@ async fn a_cold_cycle_is_two_commands_a_node() {
         let _: String = node.run(&["CONFIG", "RESETSTAT"]);
     }
     for n in 0..50 {
-        let hold = Attempt {
+        let hold = AcquireRequest {
             key: Key::try_new(&format!("fresh/{n}")).unwrap(),
             ..attempt(Duration::from_secs(60))
         };
@@ -356,7 +356,7 @@ async fn a_cold_cycle_is_two_commands_a_node() {
         assert!(let_go(&a, &hold, granted).await);
     }
     for node in nodes.iter() {
-        let expected = 50 * Profile::REDLOCK.round_trips as u64;
+        let expected = 50 * BackendProfile::REDLOCK.round_trips as u64;
         until("all calls have arrived", || {
             node.calls("evalsha") >= expected
         })

@@ -29,7 +29,7 @@ fn verdict(
     name: &str,
     trusted: &Authority,
     shown: &Authority,
-    at: Wall,
+    at: WallTime,
 ) -> Result<(), rustls::Error> {
     let mut roots = RootCertStore::empty();
     roots.add(trusted.certificate.clone()).unwrap();

@@ -3,7 +3,7 @@
 use std::rc::Rc;
 
 use http::Method;
-use pawl_kit::clock::ClockHand;
+use pawl_kit::clock::ManualClockHandle;
 use serde_json::{Value, json};
 
 use super::*;
@@ -22,7 +22,7 @@ const POD: &str = "/api/v1/namespaces/shop/pods/app-1";
 
 struct Scene {
     api: FakeApi,
-    hand: ClockHand,
+    hand: ManualClockHandle,
     controller: Controller,
 }
 

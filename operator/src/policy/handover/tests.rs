@@ -2,7 +2,7 @@ use serde_json::{Value, json};
 
 use super::*;
 
-fn place(purpose: &str, server: &str) -> Place {
+fn place(purpose: &str, server: &str) -> StorageLocation {
     let place: Value = json!({
         "purpose": purpose, "prefix": "", "backend": {"etcd": {"endpoints": [format!("http://{server}:2379")]}},
     });

@@ -13,7 +13,7 @@ fn policy() -> ObservedPolicy {
     .unwrap()
 }
 
-fn now() -> Wall {
+fn now() -> WallTime {
     pawl_kit::clock::Clock::manual().0.wall()
 }
 

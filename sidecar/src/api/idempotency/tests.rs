@@ -4,7 +4,7 @@ use super::*;
 
 type Numbers = Replays<u32, ()>;
 
-fn replays() -> (Rc<Numbers>, pawl_kit::clock::ClockHand) {
+fn replays() -> (Rc<Numbers>, pawl_kit::clock::ManualClockHandle) {
     let (clock, hand) = Clock::manual();
     (Replays::new(clock), hand)
 }

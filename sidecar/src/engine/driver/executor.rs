@@ -4,8 +4,8 @@ use std::{task::Poll, time::Duration};
 
 use pawl_lock::{
     Instant,
-    backend::Renewed,
-    slot::{Call, CallAnswer, CallId, Event},
+    backend::RenewResponse,
+    slot::{BackendCall, CallId, CallResponse, SlotEvent},
 };
 
 use crate::engine::{
@@ -23,7 +23,7 @@ impl EngineState {
         now: Instant,
         slot: SlotId,
         id: CallId,
-        call: Call,
+        call: BackendCall,
         limit: Duration,
     ) {
         let Some(entry) = self.slots.get(slot) else {
@@ -69,21 +69,21 @@ impl EngineState {
 
     /// Counts a call, and lists its answer for its slot. If it failed, asks the keeper to check the backend: the keeper logs
     /// the cause once, not for each call.
-    fn answered(&mut self, now: Instant, call: &InFlight, answer: CallAnswer) {
+    fn answered(&mut self, now: Instant, call: &InFlight, answer: CallResponse) {
         let service = &call.service;
         let error = match &answer {
-            CallAnswer::Acquire(Err(error))
-            | CallAnswer::Renew(Err(error))
-            | CallAnswer::Release(Err(error))
-            | CallAnswer::Abandon(Err(error)) => Some(error.category()),
+            CallResponse::Acquire(Err(error))
+            | CallResponse::Renew(Err(error))
+            | CallResponse::Release(Err(error))
+            | CallResponse::Abandon(Err(error)) => Some(error.category()),
             _ => None,
         };
         let took = now.saturating_since(call.start);
         service.metrics.called(call.operation, took, error);
-        if let CallAnswer::Renew(result) = &answer {
+        if let CallResponse::Renew(result) = &answer {
             service.metrics.renewed(match result {
-                Ok(Renewed::Extended { .. }) => "extended",
-                Ok(Renewed::NotOwner) => "not_owner",
+                Ok(RenewResponse::Extended { .. }) => "extended",
+                Ok(RenewResponse::NotOwner) => "not_owner",
                 Err(_) => "error",
             });
         }
@@ -92,6 +92,12 @@ impl EngineState {
             service.check_now.notify_one();
         }
         let (slot, call) = (call.slot, call.id);
-        self.slots.push(slot, Event::CallAnswer { call, answer });
+        self.slots.push(
+            slot,
+            SlotEvent::CallFinished {
+                call,
+                response: answer,
+            },
+        );
     }
 }

@@ -2,7 +2,7 @@
 
 use pawl_lock::{
     Instant, LeaseRef,
-    slot::{Action, LeaseChange},
+    slot::{LeaseChange, SlotAction},
 };
 
 use crate::engine::{
@@ -31,17 +31,20 @@ impl EngineState {
         self.actions = actions;
     }
 
-    fn act(&mut self, now: Instant, slot: SlotId, action: Action) {
+    fn act(&mut self, now: Instant, slot: SlotId, action: SlotAction) {
         match action {
-            Action::Call { id, call, timeout } => self.call(now, slot, id, call, timeout),
-            Action::Grant { waiter, grant } => self.granted(now, slot, waiter, &grant),
-            Action::Refuse { waiter, refusal } => self.refused(slot, waiter, refusal),
-            Action::RenewAnswer { id, result } => self.leases.renewed(id, result),
-            Action::Lease { lease, change } => self.changed(now, slot, lease, change),
-            Action::Confirmed { lease, answer } => {
+            SlotAction::Call { id, call, timeout } => self.call(now, slot, id, call, timeout),
+            SlotAction::Grant { waiter, grant } => self.granted(now, slot, waiter, &grant),
+            SlotAction::Refuse { waiter, refusal } => self.refused(slot, waiter, refusal),
+            SlotAction::RenewFinished { id, result } => self.leases.renewed(id, result),
+            SlotAction::LeaseChanged { lease, change } => self.changed(now, slot, lease, change),
+            SlotAction::Confirmed {
+                lease,
+                result: answer,
+            } => {
                 self.leases.confirmed(now, (slot, lease), answer);
             }
-            Action::Kept { is_reused } => {
+            SlotAction::RetentionEnded { is_reused } => {
                 if let Some(entry) = self.slots.get(slot) {
                     entry.service.retention.borrow_mut().count(is_reused);
                 }

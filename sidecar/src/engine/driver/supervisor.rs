@@ -3,13 +3,13 @@
 use std::{rc::Rc, sync::Arc, time::Duration};
 
 use pawl_kit::clock::Clock;
-use pawl_lock::{BackendError, backend::Events};
+use pawl_lock::{BackendError, backend::EventHandler};
 use rand::RngExt;
 
 use crate::{
     engine::{
         Engine,
-        state::{health::Health, service::Service},
+        state::{health::Health, policy_backend::PolicyBackend},
     },
     metrics::Operation,
 };
@@ -26,7 +26,7 @@ const IDLE: (Duration, u32) = (Duration::from_mins(1), 6);
 const IDLE_INTERVAL: Duration = Duration::from_mins(10);
 
 /// Runs until the service is closed.
-pub(crate) async fn keep(engine: Engine, service: Rc<Service>) {
+pub(crate) async fn keep(engine: Engine, service: Rc<PolicyBackend>) {
     let clock = engine.clock();
     let kept = async {
         loop {
@@ -49,7 +49,7 @@ pub(crate) async fn keep(engine: Engine, service: Rc<Service>) {
 }
 
 /// Ends when it has disconnected a backend without slots and calls. One that is not ready stays connected, so that its recovery shows.
-async fn disconnect_when_idle(clock: &Clock, service: &Service) {
+async fn disconnect_when_idle(clock: &Clock, service: &PolicyBackend) {
     let (idle, looks) = IDLE;
     let mut unused = 0;
     while unused < looks || !service.backend.backend.disconnect() {
@@ -64,7 +64,7 @@ async fn disconnect_when_idle(clock: &Clock, service: &Service) {
 }
 
 /// Checks a disconnected backend. Ends when that is not ready, or must stay connected.
-async fn check_rarely(engine: &Engine, service: &Service) {
+async fn check_rarely(engine: &Engine, service: &PolicyBackend) {
     loop {
         // Pods that started together do not check together.
         let early = rand::rng().random_range(Duration::ZERO..=IDLE_INTERVAL / 10);
@@ -80,17 +80,17 @@ async fn check_rarely(engine: &Engine, service: &Service) {
 
 /// Runs the backend's background work. That work never ends by itself; if it does, the backend has a fault, and it is
 /// started again.
-async fn run(clock: &Clock, service: &Service) {
+async fn run(clock: &Clock, service: &PolicyBackend) {
     loop {
         let backend = Arc::clone(&service.backend.backend);
-        let events: Arc<dyn Events> = Arc::clone(&service.mailbox) as _;
+        let events: Arc<dyn EventHandler> = Arc::clone(&service.mailbox) as _;
         backend.run(events).await;
         tracing::error!(policy = %service.settings().name, "the backend's background work ended; starting it again");
         clock.sleep(BACKOFF.0).await;
     }
 }
 
-async fn look_after(engine: &Engine, service: &Service) {
+async fn look_after(engine: &Engine, service: &PolicyBackend) {
     let clock = engine.clock();
     let mut failures = 0_u32;
     loop {
@@ -111,7 +111,7 @@ async fn look_after(engine: &Engine, service: &Service) {
 }
 
 /// Checks the backend, and returns whether it is ready.
-async fn check(engine: &Engine, service: &Service) -> bool {
+async fn check(engine: &Engine, service: &PolicyBackend) -> bool {
     let clock = engine.clock();
     let health = look(clock, service).await;
     let is_well = health.is_ready() == Some(true);
@@ -127,7 +127,7 @@ async fn check(engine: &Engine, service: &Service) -> bool {
     is_well
 }
 
-async fn look(clock: &Clock, service: &Service) -> Health {
+async fn look(clock: &Clock, service: &PolicyBackend) -> Health {
     let start = clock.now();
     let result = tokio::select! {
         biased;
@@ -153,7 +153,7 @@ fn pause(failures: u32) -> Duration {
 }
 
 /// Sets a backend's health, and logs a change; `false` if nothing changed.
-fn update(service: &Service, health: Health) -> bool {
+fn update(service: &PolicyBackend, health: Health) -> bool {
     let before = service.health.replace(health);
     let health = service.health.borrow();
     let (reason, is_ready) = (health.reason(), health.is_ready());

@@ -4,16 +4,16 @@ use std::{rc::Rc, task::Waker};
 
 use pawl_lock::{
     Instant,
-    slot::{Event, Refusal, WaiterId},
+    slot::{AcquireRefusal, SlotEvent, WaiterId},
 };
 
 use super::handle::Stage;
 use crate::engine::{
-    Engine, EngineError, Keys, LeaseInfo, Limit, Options, Policy, SlotId, WaiterHandle,
+    AcquireOptions, Engine, EngineError, Keys, LeaseInfo, Limit, Policy, SlotId, WaiterHandle,
     options::Times,
     state::{
         EngineState,
-        service::Service,
+        policy_backend::PolicyBackend,
         waiters::{Progress, Several, Waiter},
     },
 };
@@ -30,7 +30,7 @@ impl Engine {
         &self,
         policy: &Rc<Policy>,
         keys: impl Into<Keys>,
-        options: Options,
+        options: AcquireOptions,
     ) -> Result<WaiterHandle, EngineError> {
         let service = self.state().serving(policy)?;
         let begun = options
@@ -45,9 +45,9 @@ impl Engine {
     /// Queues an acquire whose options were checked.
     pub(crate) fn enter(
         &self,
-        service: &Rc<Service>,
+        service: &Rc<PolicyBackend>,
         keys: Keys,
-        options: Options,
+        options: AcquireOptions,
         times: Times,
     ) -> Result<WaiterHandle, EngineError> {
         let (now, service) = (self.clock().now(), Rc::clone(service));
@@ -66,7 +66,7 @@ impl Engine {
         &self,
         policy: &Rc<Policy>,
         keys: impl Into<Keys>,
-        options: Options,
+        options: AcquireOptions,
     ) -> Result<LeaseInfo, EngineError> {
         self.begin(policy, keys, options)?.await
     }
@@ -78,9 +78,9 @@ impl EngineState {
     fn begin(
         &mut self,
         now: Instant,
-        service: Rc<Service>,
+        service: Rc<PolicyBackend>,
         keys: Keys,
-        options: Options,
+        options: AcquireOptions,
         times: Times,
     ) -> Result<WaiterId, EngineError> {
         let settings = service.settings();
@@ -118,7 +118,7 @@ impl EngineState {
         Ok(id)
     }
 
-    fn check_limits(&self, service: &Service) -> Result<(), EngineError> {
+    fn check_limits(&self, service: &PolicyBackend) -> Result<(), EngineError> {
         let max_waiters = service.settings.borrow().max_waiters as usize;
         let (waiters, leases) = (self.waiters.len(), self.leases.len());
         for (limit, used, max) in [
@@ -141,12 +141,12 @@ impl EngineState {
             let entry = self.slots.get(slot);
             let may_retain = entry.is_some_and(|at| at.service.retention.borrow_mut().admits());
             self.slots
-                .push(slot, Event::Acquire(waiter.for_slot(may_retain)));
+                .push(slot, SlotEvent::Acquire(waiter.for_slot(may_retain)));
         }
     }
 
     /// A slot refused a waiter.
-    pub(crate) fn refused(&mut self, slot: SlotId, queued_as: WaiterId, refusal: Refusal) {
+    pub(crate) fn refused(&mut self, slot: SlotId, queued_as: WaiterId, refusal: AcquireRefusal) {
         let id = self.waiters.answered(queued_as);
         let queued = self
             .waiters
@@ -156,7 +156,7 @@ impl EngineState {
             return;
         };
         let error = match refusal {
-            Refusal::Held {
+            AcquireRefusal::Held {
                 holder,
                 retry_in,
                 is_overdue,
@@ -166,8 +166,8 @@ impl EngineState {
                 retry_after: retry_in,
                 is_overdue,
             },
-            Refusal::Backend(error) => entry.service.failure(error),
-            Refusal::Draining(_) => self.draining(&entry.service),
+            AcquireRefusal::Backend(error) => entry.service.failure(error),
+            AcquireRefusal::Draining(_) => self.draining(&entry.service),
         };
         self.slots.leave(slot, queued);
         self.fail(id, error);
@@ -182,7 +182,7 @@ impl EngineState {
 
     fn stop_waiting(&mut self, id: WaiterId) {
         if let Some((slot, queued_as, queued)) = self.waiters.stop_waiting(id) {
-            self.slots.push(slot, Event::Cancel(queued_as));
+            self.slots.push(slot, SlotEvent::Cancel(queued_as));
             self.slots.leave(slot, queued);
         }
     }
@@ -214,7 +214,7 @@ impl EngineState {
     }
 
     /// Ends every waiter of a service, or all, with an error.
-    pub(crate) fn fail_all(&mut self, of: Option<&Rc<Service>>, error: &EngineError) {
+    pub(crate) fn fail_all(&mut self, of: Option<&Rc<PolicyBackend>>, error: &EngineError) {
         // The newest first, so that no waiter is served because an older one left the queue.
         for id in self.waiters.waiting(of) {
             self.fail(id, error.clone());

@@ -7,17 +7,17 @@ use std::{
     time::Duration,
 };
 
-use pawl_lock::{Instant, LossReason, PolicyName, slot::Event};
+use pawl_lock::{Instant, LossReason, PolicyName, slot::SlotEvent};
 
 use crate::{
     engine::{
         Engine, EngineError,
-        settings::{BackendConfig, OpenError, Opener, Settings},
+        settings::{BackendConfig, OpenError, Opener, PolicySettings},
         state::{
             EngineState,
             mailbox::Mailbox,
             policy::{Phase, Policy, PolicyState},
-            service::{Opened, Service},
+            policy_backend::{Opened, PolicyBackend},
             timers::Due,
         },
     },
@@ -44,7 +44,7 @@ pub enum Applied {
 impl Engine {
     /// Makes `all` the policies that are served. New ones are opened, changed ones take effect for every later grant,
     /// and all others are drained. The results are in the order of the names.
-    pub fn apply(&self, all: Vec<Settings>) -> BTreeMap<PolicyName, Applied> {
+    pub fn apply(&self, all: Vec<PolicySettings>) -> BTreeMap<PolicyName, Applied> {
         let now = self.clock().now();
         let names: BTreeSet<PolicyName> =
             all.iter().map(|settings| settings.name.clone()).collect();
@@ -89,7 +89,7 @@ impl EngineState {
         now: Instant,
         opener: &dyn Opener,
         metrics: &Metrics,
-        settings: Settings,
+        settings: PolicySettings,
     ) -> Applied {
         let settings = Rc::new(settings);
         let policy = self.policies.get(&settings.name).map(Rc::clone);
@@ -116,7 +116,7 @@ impl EngineState {
     }
 
     /// Puts a policy into its new phase. The handles that callers have of it stay valid.
-    fn set_policy(&mut self, settings: Rc<Settings>, phase: Phase) {
+    fn set_policy(&mut self, settings: Rc<PolicySettings>, phase: Phase) {
         if let Some(policy) = self.policies.get(&settings.name) {
             *policy.state().borrow_mut() = PolicyState { settings, phase };
         } else {
@@ -131,8 +131,8 @@ impl EngineState {
         &mut self,
         now: Instant,
         opener: &dyn Opener,
-        old: &Rc<Service>,
-        settings: Rc<Settings>,
+        old: &Rc<PolicyBackend>,
+        settings: Rc<PolicySettings>,
     ) -> Applied {
         let next = match open(opener, &settings.backend) {
             Ok(next) => next,
@@ -172,7 +172,7 @@ impl EngineState {
     }
 
     /// Grants nothing new on this service: its waiters are answered, and its holds without leases are released.
-    fn retire(&mut self, service: &Rc<Service>, answer: &EngineError) {
+    fn retire(&mut self, service: &Rc<PolicyBackend>, answer: &EngineError) {
         if service.is_retiring.replace(true) {
             return;
         }
@@ -182,24 +182,24 @@ impl EngineState {
     }
 
     /// Drains the slots without leases, of a service or all.
-    pub(crate) fn drain_unused(&mut self, of: Option<&Rc<Service>>, reason: LossReason) {
+    pub(crate) fn drain_unused(&mut self, of: Option<&Rc<PolicyBackend>>, reason: LossReason) {
         for id in self.slots.ids() {
             let is_unused = self.slots.get(id).is_some_and(|entry| {
                 entry.tally.leases() == 0 && of.is_none_or(|of| Rc::ptr_eq(of, &entry.service))
             });
             if is_unused {
-                self.slots.push(id, Event::Drain(reason));
+                self.slots.push(id, SlotEvent::Drain(reason));
             }
         }
     }
 
-    fn new_terms(&mut self, service: &Service, settings: &Rc<Settings>) {
+    fn new_terms(&mut self, service: &PolicyBackend, settings: &Rc<PolicySettings>) {
         let old = service.settings.replace(Rc::clone(settings));
         // A changed policy is checked at once, also by an idle sidecar.
         service.note_use();
         if (old.ttl, old.max_ttl) != (settings.ttl, settings.max_ttl) {
             let backend = &service.backend.backend;
-            backend.set_times(settings.ttl, settings.max_ttl);
+            backend.set_ttls(settings.ttl, settings.max_ttl);
         }
         if old.terms != settings.terms {
             self.renew_terms(service);
@@ -207,10 +207,10 @@ impl EngineState {
     }
 
     /// Gives the current terms of a service to its slots.
-    pub(crate) fn renew_terms(&mut self, service: &Service) {
+    pub(crate) fn renew_terms(&mut self, service: &PolicyBackend) {
         let terms = service.terms();
         self.slots
-            .push_all(service, || Event::Terms(Arc::clone(&terms)));
+            .push_all(service, || SlotEvent::Reconfigure(Arc::clone(&terms)));
     }
 
     /// Ends the leases on an old backend whose grace has passed.
@@ -224,7 +224,7 @@ impl EngineState {
         // An earlier timer belongs to a change that was taken back.
         if now >= *until {
             self.slots
-                .push_all(old, || Event::Drain(LossReason::PolicyRemoved));
+                .push_all(old, || SlotEvent::Drain(LossReason::PolicyRemoved));
         }
     }
 
@@ -264,11 +264,16 @@ impl EngineState {
         &mut self,
         opened: Opened,
         metrics: &Metrics,
-        settings: &Rc<Settings>,
-    ) -> Rc<Service> {
+        settings: &Rc<PolicySettings>,
+    ) -> Rc<PolicyBackend> {
         let metrics = metrics.policy(settings.name.as_str(), opened.profile.name);
         let mailbox = Mailbox::new(Arc::clone(&self.bell));
-        let service = Rc::new(Service::new(opened, mailbox, metrics, Rc::clone(settings)));
+        let service = Rc::new(PolicyBackend::new(
+            opened,
+            mailbox,
+            metrics,
+            Rc::clone(settings),
+        ));
         self.opened.push(Rc::clone(&service));
         self.bell.engine.wake();
         service

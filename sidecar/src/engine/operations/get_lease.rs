@@ -1,7 +1,7 @@
 //! Calls that show a lease to its owner. Each is a sign of the owner's life.
 
 use pawl_kit::clock::Clock;
-use pawl_lock::{Instant, LeaseRef, LossReason, slot::Event};
+use pawl_lock::{Instant, LeaseRef, LossReason, slot::SlotEvent};
 
 use crate::engine::{
     AttachGuard, Engine, EngineError, LeaseEvent, LeaseEvents, LeaseId, LeaseInfo,
@@ -26,7 +26,7 @@ impl Engine {
     pub fn subscribe(&self, id: &LeaseId) -> Result<LeaseEvents, EngineError> {
         let now = self.clock().now();
         let mut state = self.state();
-        state.for_keys(id, Event::Touch)?;
+        state.for_keys(id, SlotEvent::Touch)?;
         state.settle(now);
         let changes = state.leases.get_mut(id)?.changes.get_or_insert_default();
         Ok(LeaseEvents(changes.subscribe()))
@@ -75,7 +75,7 @@ impl Lease {
 impl EngineState {
     /// A lease as it is at `now`.
     pub(crate) fn touch(&mut self, now: Instant, id: &LeaseId) -> Result<LeaseInfo, EngineError> {
-        self.for_keys(id, Event::Touch)?;
+        self.for_keys(id, SlotEvent::Touch)?;
         self.settle(now);
         self.info(now, id)
     }
@@ -84,7 +84,7 @@ impl EngineState {
     pub(crate) fn for_keys(
         &mut self,
         id: &LeaseId,
-        event: impl Fn(LeaseRef) -> Event,
+        event: impl Fn(LeaseRef) -> SlotEvent,
     ) -> Result<(), EngineError> {
         let lease = self.leases.get(id)?;
         for leased in lease.keys.as_slice() {
@@ -141,7 +141,7 @@ impl EngineState {
         };
         let is_attached = lease.attached > 0;
         if (before > 0) != is_attached {
-            self.for_keys(id, |lease| Event::Attach { lease, is_attached })?;
+            self.for_keys(id, |lease| SlotEvent::Attach { lease, is_attached })?;
             self.settle(now);
         }
         self.leases.get(id).map(|_| ())

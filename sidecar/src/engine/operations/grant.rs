@@ -2,7 +2,7 @@
 
 use std::{rc::Rc, time::Duration};
 
-use pawl_lock::{HoldId, Instant, Key, LossReason, lease::Grant, slot::WaiterId};
+use pawl_lock::{HoldId, Instant, Key, LossReason, lease::LeaseGrant, slot::WaiterId};
 
 use crate::engine::{
     EngineError, LeaseId, LeaseInfo, SlotId,
@@ -24,7 +24,7 @@ impl EngineState {
         now: Instant,
         slot: SlotId,
         queued_as: WaiterId,
-        grant: &Grant,
+        grant: &LeaseGrant,
     ) {
         let id = self.waiters.answered(queued_as);
         let (lease, token) = (grant.lease, grant.token);
@@ -128,7 +128,7 @@ impl EngineState {
     ) -> Outcome {
         if !min_hold.is_zero() {
             self.seal(&granted.lease_id, min_hold);
-        } else if !granted.deadline.is_over(now) && self.leases.contains(&granted.lease_id) {
+        } else if !granted.deadline.has_passed(now) && self.leases.contains(&granted.lease_id) {
             return Ok(granted);
         }
         let key = &granted.grants[0].key;

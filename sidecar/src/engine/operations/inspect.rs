@@ -1,7 +1,7 @@
 //! Inspection of keys and policies, and fences.
 
 use pawl_lock::{
-    BackendError, BackendToken, FencingToken, Instant, Key, backend::FenceVerdict,
+    BackendError, BackendToken, FencingToken, Instant, Key, backend::FenceResult,
     token::LEASES_PER_HOLD,
 };
 
@@ -11,7 +11,7 @@ use crate::{
         Policy, PolicyView, SlotId,
         state::{
             EngineState,
-            service::Service,
+            policy_backend::PolicyBackend,
             slots::{Entry, Holding},
         },
     },
@@ -103,7 +103,7 @@ impl Engine {
         policy: &Policy,
         key: &Key,
         token: FencingToken,
-    ) -> Result<FenceVerdict, EngineError> {
+    ) -> Result<FenceResult, EngineError> {
         let service = policy.serving()?;
         service.settings().admit(key)?;
         if token > service.newest.get().max(self.newest_elsewhere()) {
@@ -114,7 +114,7 @@ impl Engine {
         }
         let call = service.backend.backend.fence(key, token);
         let verdict = self.ask(&service, Operation::Fence, call).await?;
-        if matches!(verdict, FenceVerdict::Stale { .. }) {
+        if matches!(verdict, FenceResult::Stale { .. }) {
             service.metrics.fenced();
         }
         Ok(verdict)
@@ -133,7 +133,7 @@ impl Engine {
     /// Awaits a call that is made without a slot, at most for the timeout of the policy's calls.
     pub(crate) async fn ask<T>(
         &self,
-        service: &Service,
+        service: &PolicyBackend,
         operation: Operation,
         call: impl Future<Output = Result<T, BackendError>>,
     ) -> Result<T, EngineError> {
@@ -154,7 +154,7 @@ impl Engine {
 
 impl EngineState {
     /// The state of a key that a lease of this sidecar holds; nothing if none does.
-    fn local(&self, now: Instant, service: &Service, key: &Key) -> Option<KeyInfo> {
+    fn local(&self, now: Instant, service: &PolicyBackend, key: &Key) -> Option<KeyInfo> {
         let slot = *service.slots.borrow().get(key)?;
         let entry = self.slots.get(slot)?;
         let rows = self.rows(now, slot, entry);
@@ -175,7 +175,7 @@ impl EngineState {
     }
 
     /// Whether this sidecar retains a key: holds it at the backend without a lease.
-    fn retains(&self, now: Instant, service: &Service, key: &Key) -> bool {
+    fn retains(&self, now: Instant, service: &PolicyBackend, key: &Key) -> bool {
         let slot = service.slots.borrow().get(key).copied();
         let entry = slot.and_then(|slot| self.slots.get(slot));
         entry.is_some_and(|entry| {
@@ -210,7 +210,7 @@ impl EngineState {
                 token: view.token,
                 is_uncertain,
                 held_for: now.saturating_since(view.granted),
-                expires_in: view.deadline.left(now),
+                expires_in: view.deadline.remaining(now),
             })
         })
     }

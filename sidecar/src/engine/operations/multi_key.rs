@@ -4,8 +4,8 @@ use std::rc::Rc;
 
 use pawl_lock::{
     Instant, Key, LeaseRef, LossReason,
-    lease::Renew,
-    slot::{Event, WaiterId},
+    lease::RenewMode,
+    slot::{SlotEvent, WaiterId},
 };
 
 use crate::engine::{
@@ -94,7 +94,7 @@ impl EngineState {
         };
         for leased in &several.taken {
             // The answer has no receiver: a loss arrives by itself.
-            let renew = Event::Renew {
+            let renew = SlotEvent::Renew {
                 lease: leased.lease,
                 id: self.leases.next_renewal(),
                 ttl: None,
@@ -107,7 +107,7 @@ impl EngineState {
     /// Sets the timer of the next [`EngineState::keep_taken`].
     pub(crate) fn keep_taken_later(&mut self, now: Instant, id: WaiterId) {
         if let Some(waiter) = self.waiters.get(id)
-            && waiter.renew == Renew::Manual
+            && waiter.renew == RenewMode::Manual
         {
             let at = now.saturating_add(waiter.ttl.as_duration() / 3);
             self.timers.set(at, Due::Taken(id));

@@ -8,16 +8,16 @@ use std::{cell::Cell, cmp::Reverse, rc::Rc, time::Duration};
 
 use pawl_lock::{
     Instant, Key, LossReason,
-    backend::{Mark, NewMark, Retry},
+    backend::{Mark, NewMark, RetryAdvice},
     slot::WaiterId,
 };
 
 use super::handle::Stage;
 use crate::{
     engine::{
-        Engine, EngineError, LeaseId, Limit, Options, Policy, WaiterHandle,
+        AcquireOptions, Engine, EngineError, LeaseId, Limit, Policy, WaiterHandle,
         options::{Times, within},
-        state::{ended_leases::End, service::Service, waiters::Outcome},
+        state::{ended_leases::End, policy_backend::PolicyBackend, waiters::Outcome},
     },
     metrics::Operation,
 };
@@ -45,7 +45,7 @@ impl Engine {
         &self,
         policy: &Rc<Policy>,
         key: Key,
-        options: Options,
+        options: AcquireOptions,
         times: Times,
         keep: Duration,
     ) -> Result<WaiterHandle, EngineError> {
@@ -68,7 +68,7 @@ impl Engine {
         &self,
         policy: &Policy,
         key: Key,
-        options: Options,
+        options: AcquireOptions,
         times: Times,
         keep: Duration,
         shown: &Cell<Option<WaiterId>>,
@@ -166,7 +166,7 @@ impl Engine {
     /// Calls [`pawl_lock::Backend::mark`], and repeats a call that fails until `until`.
     async fn ask_mark(
         &self,
-        service: &Service,
+        service: &PolicyBackend,
         key: &Key,
         new: Option<NewMark>,
         until: Instant,
@@ -176,7 +176,7 @@ impl Engine {
             let call = service.backend.backend.mark(key, new);
             match self.ask(service, Operation::Mark, call).await {
                 Err(EngineError::Backend { error, .. })
-                    if error.retry() == Retry::Backoff
+                    if error.retry() == RetryAdvice::Backoff
                         && self.clock().now().saturating_add(pause) < until => {}
                 answer => return answer,
             }
@@ -186,7 +186,7 @@ impl Engine {
     }
 }
 
-impl Service {
+impl PolicyBackend {
     /// Refuses a new run while `keys.maxMarks` marks of this sidecar count.
     fn check_marks(&self, now: Instant) -> Result<(), EngineError> {
         let mut marks = self.marks.borrow_mut();

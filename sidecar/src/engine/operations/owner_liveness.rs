@@ -15,7 +15,7 @@ use futures::{
 };
 use pawl_lock::{
     Instant,
-    slot::{Event, Slot},
+    slot::{Slot, SlotEvent},
 };
 
 use crate::engine::{Engine, EngineError, LeaseId, SlotId, state::EngineState};
@@ -60,7 +60,7 @@ impl Engine {
         if lease.connections.is_empty()
             && !lease.is_known
             && state
-                .for_keys(id, |lease| Event::Orphaned { lease, since: now })
+                .for_keys(id, |lease| SlotEvent::Orphaned { lease, since: now })
                 .is_ok()
         {
             state.settle(now);
@@ -76,7 +76,7 @@ impl Engine {
         let orphans = leases.filter(|lease| !lease.has_living_owner());
         let orphans: Vec<_> = orphans.flat_map(|lease| lease.keys.ids()).collect();
         for (slot, lease) in orphans {
-            state.slots.push(slot, Event::Orphaned { lease, since });
+            state.slots.push(slot, SlotEvent::Orphaned { lease, since });
         }
         state.settle(now);
     }

@@ -2,7 +2,7 @@
 
 use pawl_lock::{
     Instant, LeaseRef, LossReason,
-    slot::{Confirmation, Event},
+    slot::{ReleaseConfirmation, SlotEvent},
 };
 
 use crate::engine::{
@@ -57,9 +57,11 @@ impl Engine {
             // Fails only after the last answer was seen.
             let _ = answers.changed().await;
             match answers.borrow().clone() {
-                Some(Confirmation::Lost(reason)) => Err(EngineError::Lost { reason }),
-                Some(Confirmation::Unknown(error)) => Err(EngineError::Unconfirmed { error }),
-                Some(Confirmation::Released) | None => Ok(()),
+                Some(ReleaseConfirmation::Lost(reason)) => Err(EngineError::Lost { reason }),
+                Some(ReleaseConfirmation::Unknown(error)) => {
+                    Err(EngineError::Unconfirmed { error })
+                }
+                Some(ReleaseConfirmation::Released) | None => Ok(()),
             }
         }))
     }
@@ -84,7 +86,7 @@ impl EngineState {
         if confirm && !self.leases.contains(id) {
             return Ok(answers);
         }
-        self.for_keys(id, |lease| Event::Release { lease, confirm })?;
+        self.for_keys(id, |lease| SlotEvent::Release { lease, confirm })?;
         self.settle(now);
         // A slot expires its leases before it handles an event, so a lease that had expired at `now` is closed as lost here.
         let lease = self.leases.close(now, id, End::Released)?;
@@ -116,7 +118,7 @@ impl EngineState {
             let (slot, lease) = (leased.slot, leased.lease);
             if (slot, lease) != lost {
                 let reason = LossReason::Sibling;
-                self.slots.push(slot, Event::Revoke { lease, reason });
+                self.slots.push(slot, SlotEvent::Revoke { lease, reason });
             }
             self.slots.unhold(slot, lease);
         }

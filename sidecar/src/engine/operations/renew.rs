@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use pawl_lock::slot::{Event, RenewRefusal};
+use pawl_lock::slot::{RenewRefusal, SlotEvent};
 
 use crate::engine::{Engine, EngineError, LeaseId, LeaseInfo, options::check_ttl};
 
@@ -26,7 +26,7 @@ impl Engine {
                 let lease = leased.lease;
                 state
                     .slots
-                    .push(leased.slot, Event::Renew { lease, id, ttl });
+                    .push(leased.slot, SlotEvent::Renew { lease, id, ttl });
             })?;
             state.settle(self.clock().now());
             (answers, ttl)
@@ -40,7 +40,7 @@ impl Engine {
         }
         let (now, mut state) = (self.clock().now(), self.state());
         // Touched again, because the answers may have taken long to reach the caller's task.
-        state.for_keys(id, Event::Touch)?;
+        state.for_keys(id, SlotEvent::Touch)?;
         state.settle(now);
         let lease = state.leases.get_mut(id)?;
         match refusal {

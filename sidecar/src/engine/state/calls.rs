@@ -17,11 +17,11 @@ use std::{
 use futures::future::{FutureExt, LocalBoxFuture};
 use pawl_lock::{
     Backend, BackendError, Instant,
-    slot::{Call, CallAnswer, CallId},
+    slot::{BackendCall, CallId, CallResponse},
 };
 use tokio::task::coop::unconstrained;
 
-use super::{mailbox::Bell, service::Service};
+use super::{mailbox::Wakeups, policy_backend::PolicyBackend};
 use crate::{engine::SlotId, metrics::Operation};
 
 /// When a call times out, and a number that no other call has.
@@ -31,18 +31,18 @@ pub(crate) type CallKey = (Instant, u64);
 pub(crate) struct Calls {
     in_flight: BTreeMap<CallKey, InFlight>,
     made: u64,
-    bell: Arc<Bell>,
+    bell: Arc<Wakeups>,
 }
 
 pub(crate) struct InFlight {
     pub(crate) slot: SlotId,
     pub(crate) id: CallId,
-    pub(crate) service: Rc<Service>,
+    pub(crate) service: Rc<PolicyBackend>,
     pub(crate) operation: Operation,
     pub(crate) start: Instant,
-    answer: LocalBoxFuture<'static, CallAnswer>,
+    answer: LocalBoxFuture<'static, CallResponse>,
     /// Makes an answer of the call's kind from an error.
-    failed: fn(BackendError) -> CallAnswer,
+    failed: fn(BackendError) -> CallResponse,
     waker: Arc<CallWaker>,
 }
 
@@ -50,11 +50,11 @@ pub(crate) struct InFlight {
 struct CallWaker {
     key: CallKey,
     is_listed: AtomicBool,
-    bell: Arc<Bell>,
+    bell: Arc<Wakeups>,
 }
 
 impl Calls {
-    pub(crate) const fn new(bell: Arc<Bell>) -> Self {
+    pub(crate) const fn new(bell: Arc<Wakeups>) -> Self {
         Self {
             in_flight: BTreeMap::new(),
             made: 0,
@@ -66,16 +66,22 @@ impl Calls {
     pub(crate) fn prepare(
         &mut self,
         (slot, id): (SlotId, CallId),
-        service: &Rc<Service>,
-        call: Call,
+        service: &Rc<PolicyBackend>,
+        call: BackendCall,
         now: Instant,
         deadline: Instant,
     ) -> InFlight {
         let (operation, failed): (_, fn(_) -> _) = match call {
-            Call::Acquire(_) => (Operation::Acquire, |error| CallAnswer::Acquire(Err(error))),
-            Call::Renew(_) => (Operation::Renew, |error| CallAnswer::Renew(Err(error))),
-            Call::Release(_) => (Operation::Release, |error| CallAnswer::Release(Err(error))),
-            Call::Abandon(_) => (Operation::Abandon, |error| CallAnswer::Abandon(Err(error))),
+            BackendCall::Acquire(_) => (Operation::Acquire, |error| {
+                CallResponse::Acquire(Err(error))
+            }),
+            BackendCall::Renew(_) => (Operation::Renew, |error| CallResponse::Renew(Err(error))),
+            BackendCall::Release(_) => (Operation::Release, |error| {
+                CallResponse::Release(Err(error))
+            }),
+            BackendCall::Abandon(_) => (Operation::Abandon, |error| {
+                CallResponse::Abandon(Err(error))
+            }),
         };
         let backend = Arc::clone(&service.backend.backend);
         self.made += 1;
@@ -121,11 +127,11 @@ impl Calls {
 
 impl InFlight {
     /// The response that reports this call's timeout.
-    pub(crate) fn timed_out(&self) -> CallAnswer {
+    pub(crate) fn timed_out(&self) -> CallResponse {
         (self.failed)(BackendError::timeout())
     }
 
-    pub(crate) fn poll(&mut self) -> Poll<CallAnswer> {
+    pub(crate) fn poll(&mut self) -> Poll<CallResponse> {
         // Reset before the poll, so that a wake-up during it lists the call again.
         self.waker.is_listed.swap(false, Ordering::AcqRel);
         let waker = Waker::from(Arc::clone(&self.waker));
@@ -148,11 +154,11 @@ impl fmt::Debug for Calls {
     }
 }
 
-async fn ask(backend: Arc<dyn Backend>, call: Call) -> CallAnswer {
+async fn ask(backend: Arc<dyn Backend>, call: BackendCall) -> CallResponse {
     match &call {
-        Call::Acquire(request) => CallAnswer::Acquire(backend.acquire(request).await),
-        Call::Renew(request) => CallAnswer::Renew(backend.renew(request).await),
-        Call::Release(request) => CallAnswer::Release(backend.release(request).await),
-        Call::Abandon(request) => CallAnswer::Abandon(backend.abandon(request).await),
+        BackendCall::Acquire(request) => CallResponse::Acquire(backend.acquire(request).await),
+        BackendCall::Renew(request) => CallResponse::Renew(backend.renew(request).await),
+        BackendCall::Release(request) => CallResponse::Release(backend.release(request).await),
+        BackendCall::Abandon(request) => CallResponse::Abandon(backend.abandon(request).await),
     }
 }

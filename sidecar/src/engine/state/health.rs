@@ -5,7 +5,7 @@ use std::fmt;
 use pawl_crds::conditions::reasons;
 use pawl_lock::{
     BackendError,
-    backend::{Category, Finding},
+    backend::{ErrorCategory, Finding},
 };
 
 /// The health of a backend at its last check.
@@ -82,14 +82,16 @@ impl Health {
 }
 
 /// The reason of an error that has none of its own.
-const fn usual(category: Category) -> &'static str {
+const fn usual(category: ErrorCategory) -> &'static str {
     match category {
-        Category::Timeout | Category::Connection | Category::Unavailable => reasons::UNREACHABLE,
-        Category::Full => reasons::BACKEND_FULL,
-        Category::Config => reasons::AUTH_FAILED,
-        Category::Tls => reasons::TLS_FAILED,
-        Category::Unsafe => reasons::REPLICAS_UNCONFIRMED,
-        Category::Protocol => reasons::VERSION_UNSUPPORTED,
+        ErrorCategory::Timeout | ErrorCategory::Connection | ErrorCategory::Unavailable => {
+            reasons::UNREACHABLE
+        }
+        ErrorCategory::Full => reasons::BACKEND_FULL,
+        ErrorCategory::Config => reasons::AUTH_FAILED,
+        ErrorCategory::Tls => reasons::TLS_FAILED,
+        ErrorCategory::Unsafe => reasons::REPLICAS_UNCONFIRMED,
+        ErrorCategory::Protocol => reasons::VERSION_UNSUPPORTED,
     }
 }
 

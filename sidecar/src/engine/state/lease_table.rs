@@ -5,18 +5,18 @@ use std::{
     time::Duration,
 };
 
-use pawl_kit::clock::Wall;
+use pawl_kit::clock::WallTime;
 use pawl_lock::{
     Deadline, FencingToken, Instant, Key, LeaseRef, Owner, Ttl,
     backend::NewMark,
-    lease::{Mode, Renew},
-    slot::{Confirmation, RenewId, RenewRefusal},
+    lease::{LockMode, RenewMode},
+    slot::{ReleaseConfirmation, RenewId, RenewRefusal},
 };
 use tokio::sync::{oneshot, watch};
 
 use super::{
     ended_leases::{End, Ended},
-    service::Service,
+    policy_backend::PolicyBackend,
 };
 use crate::engine::{EngineError, IdMap, KeyGrant, LeaseEvent, LeaseId, Limit, SlotId};
 
@@ -28,13 +28,13 @@ const RENEWALS_RETRY: Duration = Duration::from_millis(500);
 /// A lease that an application holds.
 #[derive(Debug)]
 pub(crate) struct Lease {
-    pub(crate) service: Rc<Service>,
+    pub(crate) service: Rc<PolicyBackend>,
     pub(crate) owner: Owner,
-    pub(crate) mode: Mode,
-    pub(crate) renew: Renew,
+    pub(crate) mode: LockMode,
+    pub(crate) renew: RenewMode,
     pub(crate) ttl: Ttl,
     pub(crate) granted: Instant,
-    pub(crate) granted_at: Wall,
+    pub(crate) granted_at: WallTime,
     pub(crate) keys: LeasedKeys,
     /// The connections that its grant was answered on, except those that were reset.
     pub(crate) connections: Vec<Weak<()>>,
@@ -113,15 +113,15 @@ impl Lease {
 
 /// A slot's answer to a renewal.
 pub(crate) type Renewed = Result<Deadline, RenewRefusal>;
-/// The backend's answers about a released lease. Only [`Confirmation::Unknown`] is followed by another.
-pub(crate) type Answers = watch::Receiver<Option<Confirmation>>;
+/// The backend's answers about a released lease. Only [`ReleaseConfirmation::Unknown`] is followed by another.
+pub(crate) type Answers = watch::Receiver<Option<ReleaseConfirmation>>;
 
 /// A released lease whose caller asked whether the backend had it until the end.
 #[derive(Debug)]
 struct Unconfirmed {
     /// Its keys without a final answer.
     left: Vec<(SlotId, LeaseRef)>,
-    answer: watch::Sender<Option<Confirmation>>,
+    answer: watch::Sender<Option<ReleaseConfirmation>>,
 }
 
 /// Every lease of the engine, with the calls on leases that wait for an answer of their slots.
@@ -252,7 +252,7 @@ impl Leases {
         &mut self,
         now: Instant,
         leased: (SlotId, LeaseRef),
-        answer: Confirmation,
+        answer: ReleaseConfirmation,
     ) {
         let Some(id) = self.unconfirmed_keys.get(&leased).copied() else {
             return;
@@ -261,8 +261,8 @@ impl Leases {
             return;
         };
         let end = match &answer {
-            Confirmation::Unknown(_) => None,
-            Confirmation::Released => {
+            ReleaseConfirmation::Unknown(_) => None,
+            ReleaseConfirmation::Released => {
                 self.unconfirmed_keys.remove(&leased);
                 asked.left.retain(|left| *left != leased);
                 if !asked.left.is_empty() {
@@ -270,7 +270,7 @@ impl Leases {
                 }
                 Some(End::Confirmed)
             }
-            Confirmation::Lost(reason) => Some(End::Lost(*reason)),
+            ReleaseConfirmation::Lost(reason) => Some(End::Lost(*reason)),
         };
         asked.answer.send_replace(Some(answer));
         if let Some(end) = end {

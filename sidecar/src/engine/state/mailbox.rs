@@ -10,7 +10,7 @@ use std::{
 
 use futures::task::AtomicWaker;
 use parking_lot::Mutex;
-use pawl_lock::backend::{BackendEvent, Events};
+use pawl_lock::backend::{BackendEvent, EventHandler};
 
 use super::calls::CallKey;
 
@@ -22,12 +22,12 @@ const MAX_HINTS: usize = 1024;
 #[derive(Debug)]
 pub(crate) struct Mailbox {
     mail: Mutex<Mail>,
-    bell: Arc<Bell>,
+    bell: Arc<Wakeups>,
 }
 
 /// The signal that all mailboxes and calls of an engine share.
 #[derive(Debug, Default)]
-pub(crate) struct Bell {
+pub(crate) struct Wakeups {
     has_mail: AtomicBool,
     /// The calls that were woken since their last poll.
     pub(crate) calls: Mutex<VecDeque<CallKey>>,
@@ -35,7 +35,7 @@ pub(crate) struct Bell {
     pub(crate) engine: AtomicWaker,
 }
 
-impl Bell {
+impl Wakeups {
     /// Whether any mailbox received an event since the last call.
     pub(crate) fn rang(&self) -> bool {
         // Reset before the mailboxes are read, so that an event that arrives meanwhile rings again.
@@ -53,7 +53,7 @@ struct Mail {
 }
 
 impl Mailbox {
-    pub(crate) fn new(bell: Arc<Bell>) -> Self {
+    pub(crate) fn new(bell: Arc<Wakeups>) -> Self {
         Self {
             mail: Mutex::default(),
             bell,
@@ -72,7 +72,7 @@ impl Mailbox {
     }
 }
 
-impl Events for Mailbox {
+impl EventHandler for Mailbox {
     fn notify(&self, event: BackendEvent) {
         {
             let mut mail = self.mail.lock();
@@ -84,7 +84,7 @@ impl Events for Mailbox {
                 }
                 BackendEvent::Resync => mail.resync = true,
                 BackendEvent::Wanted { .. }
-                | BackendEvent::Turn { .. }
+                | BackendEvent::MayBeFree { .. }
                 | BackendEvent::Granted { .. } => {
                     if mail.hints.len() < MAX_HINTS {
                         mail.hints.push_back(event);
@@ -108,12 +108,12 @@ mod tests {
 
     #[test]
     fn a_flood_of_hints_becomes_one_resync_and_no_lost_session_is_dropped() {
-        let bell = Arc::<Bell>::default();
+        let bell = Arc::<Wakeups>::default();
         let mailbox = Mailbox::new(Arc::clone(&bell));
         let key = Key::try_new("a").unwrap();
         mailbox.notify(BackendEvent::SessionLost { session: 7 });
         for _ in 0..=MAX_HINTS {
-            mailbox.notify(BackendEvent::Turn { key: key.clone() });
+            mailbox.notify(BackendEvent::MayBeFree { key: key.clone() });
         }
         mailbox.notify(BackendEvent::SessionLost { session: 7 });
         assert_eq!(
@@ -123,8 +123,8 @@ mod tests {
                 BackendEvent::Resync
             ]
         );
-        mailbox.notify(BackendEvent::Turn { key: key.clone() });
-        assert_eq!(mailbox.take(), vec![BackendEvent::Turn { key }]);
+        mailbox.notify(BackendEvent::MayBeFree { key: key.clone() });
+        assert_eq!(mailbox.take(), vec![BackendEvent::MayBeFree { key }]);
         assert_eq!(mailbox.take(), vec![]);
         assert!(bell.rang());
         assert!(!bell.rang());

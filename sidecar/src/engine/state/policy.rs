@@ -2,10 +2,10 @@
 
 use std::{cell::RefCell, rc::Rc};
 
-use pawl_lock::{Instant, PolicyName, backend::Class};
+use pawl_lock::{Instant, PolicyName, backend::SafetyClass};
 
-use super::service::{Opened, Service};
-use crate::engine::{EngineError, OpenError, settings::Settings};
+use super::policy_backend::{Opened, PolicyBackend};
+use crate::engine::{EngineError, OpenError, settings::PolicySettings};
 
 /// A policy that the engine serves. Its terms change in place when its file does.
 #[derive(Debug)]
@@ -17,29 +17,29 @@ pub struct Policy {
 #[derive(Debug)]
 pub(crate) struct PolicyState {
     /// The newest settings that the engine accepted.
-    pub(crate) settings: Rc<Settings>,
+    pub(crate) settings: Rc<PolicySettings>,
     pub(crate) phase: Phase,
 }
 
-/// The phase of a policy. At most one [`Service`] is open for it in every phase.
+/// The phase of a policy. At most one [`PolicyBackend`] is open for it in every phase.
 #[derive(Debug)]
 pub(crate) enum Phase {
-    Serving(Rc<Service>),
+    Serving(Rc<PolicyBackend>),
     /// Its backend could never be opened.
     Refused(OpenError),
     /// The next backend is opened after the leases on the old one have ended.
     Switching {
-        old: Rc<Service>,
+        old: Rc<PolicyBackend>,
         next: Box<Opened>,
         /// When the remaining leases on the old backend are ended.
         until: Instant,
     },
     /// Its file was removed, and it has leases left.
-    Removed(Rc<Service>),
+    Removed(Rc<PolicyBackend>),
 }
 
 impl Phase {
-    pub(crate) fn service(&self) -> Option<&Rc<Service>> {
+    pub(crate) fn service(&self) -> Option<&Rc<PolicyBackend>> {
         match self {
             Self::Serving(service) | Self::Removed(service) => Some(service),
             Self::Switching { old, .. } => Some(old),
@@ -49,7 +49,7 @@ impl Phase {
 }
 
 impl Policy {
-    pub(crate) fn new(settings: Rc<Settings>, phase: Phase) -> Self {
+    pub(crate) fn new(settings: Rc<PolicySettings>, phase: Phase) -> Self {
         Self {
             name: settings.name.clone(),
             state: RefCell::new(PolicyState { settings, phase }),
@@ -79,7 +79,7 @@ impl Policy {
     }
 
     /// The guarantees of its backend; nothing while the policy is refused.
-    pub fn class(&self) -> Option<Class> {
+    pub fn class(&self) -> Option<SafetyClass> {
         let state = self.state.borrow();
         let service = state.phase.service()?;
         Some(service.backend.profile.class)
@@ -89,11 +89,11 @@ impl Policy {
         &self.state
     }
 
-    pub(crate) fn settings(&self) -> Rc<Settings> {
+    pub(crate) fn settings(&self) -> Rc<PolicySettings> {
         Rc::clone(&self.state.borrow().settings)
     }
 
-    pub(crate) fn service(&self) -> Option<Rc<Service>> {
+    pub(crate) fn service(&self) -> Option<Rc<PolicyBackend>> {
         self.state.borrow().phase.service().map(Rc::clone)
     }
 
@@ -111,7 +111,7 @@ impl Policy {
     }
 
     /// The service that grants new leases.
-    pub(crate) fn serving(&self) -> Result<Rc<Service>, EngineError> {
+    pub(crate) fn serving(&self) -> Result<Rc<PolicyBackend>, EngineError> {
         match &self.state.borrow().phase {
             Phase::Serving(service) => Ok(Rc::clone(service)),
             Phase::Refused(OpenError { reason, message }) => Err(EngineError::PolicyRefused {

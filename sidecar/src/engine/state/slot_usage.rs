@@ -3,12 +3,12 @@
 
 use std::{cell::Cell, rc::Rc};
 
-use super::service::Service;
+use super::policy_backend::PolicyBackend;
 
 /// The users of one slot. They count for the slot's policy too.
 #[derive(Debug)]
 pub(crate) struct Tally {
-    service: Rc<Service>,
+    service: Rc<PolicyBackend>,
     leases: Cell<u32>,
     waiters: Cell<u32>,
 }
@@ -24,7 +24,7 @@ pub(crate) struct WaiterCount(Rc<Tally>);
 pub(crate) struct LeaseCount(Rc<Tally>);
 
 impl Tally {
-    pub(crate) fn new(service: Rc<Service>) -> Rc<Self> {
+    pub(crate) fn new(service: Rc<PolicyBackend>) -> Rc<Self> {
         Rc::new(Self {
             service,
             leases: Cell::new(0),

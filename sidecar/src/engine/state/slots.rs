@@ -4,17 +4,17 @@ use std::{collections::VecDeque, rc::Rc, sync::Arc, time::Duration};
 
 use pawl_lock::{
     Deadline, Instant, Key, LeaseRef, LossReason, PolicyName,
-    backend::Wanted,
-    lease::{LeaseState, Mode},
-    name::HoldIds,
-    slot::{Action, Event, Slot, WaiterId},
+    backend::RemoteWaiter,
+    lease::{LeaseState, LockMode},
+    name::HoldIdGenerator,
+    slot::{Slot, SlotAction, SlotEvent, WaiterId},
 };
 use slotmap::SlotMap;
 
 use super::{
     lease_table::LeasedKeys,
-    mailbox::Bell,
-    service::Service,
+    mailbox::Wakeups,
+    policy_backend::PolicyBackend,
     slot_usage::{LeaseCount, Tally, WaiterCount},
     timers::{Due, Timers},
 };
@@ -25,14 +25,14 @@ use crate::engine::{EngineError, IdMap, LeaseId, Limit, SlotId};
 pub(crate) struct Entry {
     pub(crate) slot: Slot,
     pub(crate) key: Key,
-    pub(crate) service: Rc<Service>,
+    pub(crate) service: Rc<PolicyBackend>,
     /// The number of leases and waiters that use it.
     pub(crate) tally: Rc<Tally>,
     /// The instant of its scheduled tick; never later than the slot needs it.
     scheduled: Option<Instant>,
     /// Whether its last user has left, and [`Slots::rest`] was called for that.
     is_resting: bool,
-    /// Whether it is in [`Service::spare`].
+    /// Whether it is in [`PolicyBackend::spare`].
     is_spare: bool,
 }
 
@@ -60,7 +60,7 @@ pub(crate) struct Slots {
     entries: SlotMap<SlotId, Entry>,
     /// The owners of the slots' leases. A lease without an entry has no owner.
     held: IdMap<(SlotId, LeaseRef), (Holding, LeaseCount)>,
-    events: VecDeque<(SlotId, Event)>,
+    events: VecDeque<(SlotId, SlotEvent)>,
     /// Slots that lost a lease or a waiter, and may have no user left.
     left: Vec<SlotId>,
     /// Policies whose retiring service has lost its last slot, and must be closed.
@@ -69,12 +69,12 @@ pub(crate) struct Slots {
     process: u64,
     last_hold_ids: u32,
     max: usize,
-    bell: Arc<Bell>,
+    bell: Arc<Wakeups>,
 }
 
 impl Slots {
     /// An empty set with room for `max` slots.
-    pub(crate) fn new(max: usize, bell: Arc<Bell>) -> Self {
+    pub(crate) fn new(max: usize, bell: Arc<Wakeups>) -> Self {
         Self {
             entries: SlotMap::new(),
             held: IdMap::default(),
@@ -107,7 +107,7 @@ impl Slots {
     /// The slot of a key. It is created if it is missing, within the limits of the policy and of the sidecar.
     pub(crate) fn place(
         &mut self,
-        service: &Rc<Service>,
+        service: &Rc<PolicyBackend>,
         key: Key,
         timers: &mut Timers,
     ) -> Result<SlotId, EngineError> {
@@ -131,9 +131,9 @@ impl Slots {
         Ok(self.add(service, key))
     }
 
-    fn add(&mut self, service: &Rc<Service>, key: Key) -> SlotId {
+    fn add(&mut self, service: &Rc<PolicyBackend>, key: Key) -> SlotId {
         self.last_hold_ids = self.last_hold_ids.wrapping_add(1);
-        let ids = HoldIds::new(self.process, self.last_hold_ids);
+        let ids = HoldIdGenerator::new(self.process, self.last_hold_ids);
         let id = self.entries.insert(Entry {
             slot: Slot::new(key.clone(), service.terms(), ids),
             key: key.clone(),
@@ -149,12 +149,12 @@ impl Slots {
     }
 
     /// Queues an event for a slot.
-    pub(crate) fn push(&mut self, slot: SlotId, event: Event) {
+    pub(crate) fn push(&mut self, slot: SlotId, event: SlotEvent) {
         self.events.push_back((slot, event));
     }
 
     /// Queues an event for each slot of a service.
-    pub(crate) fn push_all(&mut self, service: &Service, event: impl Fn() -> Event) {
+    pub(crate) fn push_all(&mut self, service: &PolicyBackend, event: impl Fn() -> SlotEvent) {
         for slot in service.slots.borrow().values() {
             self.push(*slot, event());
         }
@@ -163,23 +163,23 @@ impl Slots {
     /// Queues the release of a lease without an owner, before all other events.
     pub(crate) fn release_first(&mut self, slot: SlotId, lease: LeaseRef) {
         let confirm = false;
-        let release = Event::Release { lease, confirm };
+        let release = SlotEvent::Release { lease, confirm };
         self.events.push_front((slot, release));
     }
 
     /// Queues the release of a key, and removes the lease from the count.
     pub(crate) fn release(&mut self, slot: SlotId, lease: LeaseRef) {
         let confirm = false;
-        self.push(slot, Event::Release { lease, confirm });
+        self.push(slot, SlotEvent::Release { lease, confirm });
         self.unhold(slot, lease);
     }
 
     /// Passes the first queued event to its slot, and adds the slot's actions to `actions`. Returns `None` if no event
     /// is queued.
-    pub(crate) fn step(&mut self, now: Instant, actions: &mut Vec<Action>) -> Option<SlotId> {
+    pub(crate) fn step(&mut self, now: Instant, actions: &mut Vec<SlotAction>) -> Option<SlotId> {
         let (id, event) = self.events.pop_front()?;
         if let Some(entry) = self.entries.get_mut(id) {
-            entry.slot.on(now, event, actions);
+            entry.slot.handle(now, event, actions);
         }
         Some(id)
     }
@@ -188,7 +188,7 @@ impl Slots {
     pub(crate) fn tick(&mut self, id: SlotId) {
         if let Some(entry) = self.entries.get_mut(id) {
             entry.scheduled = None;
-            self.push(id, Event::Tick);
+            self.push(id, SlotEvent::Tick);
         }
     }
 
@@ -249,7 +249,9 @@ impl Slots {
 
     /// Records at each key of a lease the deadline that its owner receives (law 13).
     pub(crate) fn promise(&mut self, keys: &LeasedKeys, until: Deadline) {
-        self.change(keys, |slot, lease| slot.record_promise(lease, until));
+        self.change(keys, |slot, lease| {
+            slot.record_reported_expiry(lease, until)
+        });
     }
 
     /// Changes a lease at each of its slots, without an event.
@@ -273,9 +275,9 @@ impl Slots {
         };
         let service = &entry.service;
         if is_draining {
-            self.push(id, Event::Drain(LossReason::Draining));
+            self.push(id, SlotEvent::Drain(LossReason::Draining));
         } else if service.is_retiring.get() {
-            self.push(id, Event::Drain(LossReason::PolicyRemoved));
+            self.push(id, SlotEvent::Drain(LossReason::PolicyRemoved));
         } else if !entry.is_spare {
             entry.is_spare = true;
             service.spare.borrow_mut().push_back(id);
@@ -283,7 +285,7 @@ impl Slots {
     }
 
     /// Drops the slot that has been spare for the longest time, if there is one, or releases its hold.
-    fn drop_spare(&mut self, service: &Service, timers: &mut Timers) {
+    fn drop_spare(&mut self, service: &PolicyBackend, timers: &mut Timers) {
         loop {
             let Some(id) = service.spare.borrow_mut().pop_front() else {
                 return;
@@ -300,11 +302,11 @@ impl Slots {
                 self.drop_slot(id, timers);
             } else {
                 // A retained hold ends at once when another sidecar wants the key. The same event ends it here.
-                let wanted = Wanted {
-                    mode: Mode::Exclusive,
+                let wanted = RemoteWaiter {
+                    mode: LockMode::Exclusive,
                     age: Duration::ZERO,
                 };
-                self.push(id, Event::Wanted(wanted));
+                self.push(id, SlotEvent::Wanted(wanted));
             }
             return;
         }
@@ -368,7 +370,7 @@ impl Slots {
     }
 
     /// Queues a retiring service for [`Slots::take_emptied`] once its last slot is dropped.
-    pub(crate) fn note_emptied(&mut self, service: &Service) {
+    pub(crate) fn note_emptied(&mut self, service: &PolicyBackend) {
         if service.is_retiring.get() && service.slots.borrow().is_empty() {
             self.emptied.push(service.settings().name.clone());
             self.bell.engine.wake();

@@ -4,7 +4,7 @@ use std::{collections::BTreeSet, sync::Arc};
 
 use pawl_lock::{Instant, PolicyName, slot::WaiterId};
 
-use super::mailbox::Bell;
+use super::mailbox::Wakeups;
 use crate::engine::SlotId;
 
 /// Work that is due at an instant.
@@ -28,11 +28,11 @@ pub(crate) struct Timers {
     due: BTreeSet<(Instant, Due)>,
     /// The end of that sleep. It stays when its timer is cancelled, so that most new timers need not wake the task.
     pub(crate) alarm: Option<Instant>,
-    bell: Arc<Bell>,
+    bell: Arc<Wakeups>,
 }
 
 impl Timers {
-    pub(crate) const fn new(bell: Arc<Bell>) -> Self {
+    pub(crate) const fn new(bell: Arc<Wakeups>) -> Self {
         Self {
             due: BTreeSet::new(),
             alarm: None,

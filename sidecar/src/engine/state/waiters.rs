@@ -4,11 +4,11 @@ use std::{rc::Rc, task::Waker, time::Duration};
 
 use pawl_lock::{
     Instant, Key, Owner, Ttl,
-    lease::{Mode, Renew},
+    lease::{LockMode, RenewMode},
     slot::{NewWaiter, WaiterId},
 };
 
-use super::{lease_table::LeasedKey, service::Service, slot_usage::WaiterCount};
+use super::{lease_table::LeasedKey, policy_backend::PolicyBackend, slot_usage::WaiterCount};
 use crate::engine::{EngineError, IdMap, LeaseInfo, SlotId};
 
 /// The answer that a caller gets.
@@ -17,10 +17,10 @@ pub(crate) type Outcome = Result<LeaseInfo, EngineError>;
 /// A caller, from its acquire until it has taken the answer.
 #[derive(Debug)]
 pub(crate) struct Waiter {
-    pub(crate) service: Rc<Service>,
+    pub(crate) service: Rc<PolicyBackend>,
     pub(crate) owner: Owner,
-    pub(crate) mode: Mode,
-    pub(crate) renew: Renew,
+    pub(crate) mode: LockMode,
+    pub(crate) renew: RenewMode,
     pub(crate) attached: bool,
     pub(crate) ttl: Ttl,
     pub(crate) started: Instant,
@@ -172,7 +172,7 @@ impl Waiters {
     }
 
     /// The waiters without an answer, of a service or all, the newest first.
-    pub(crate) fn waiting(&self, of: Option<&Rc<Service>>) -> Vec<WaiterId> {
+    pub(crate) fn waiting(&self, of: Option<&Rc<PolicyBackend>>) -> Vec<WaiterId> {
         let is_of = |waiter: &Waiter| {
             waiter.is_waiting() && of.is_none_or(|service| Rc::ptr_eq(service, &waiter.service))
         };

@@ -18,15 +18,15 @@ use pawl_backends::memory::{Memory, MemoryStore};
 use pawl_crds::Chosen;
 use pawl_kit::{
     admin::{Readiness, StatusSource},
-    clock::{Clock, ClockHand},
+    clock::{Clock, ManualClockHandle},
     drain::Drain,
 };
 use pawl_lock::{
     Backend, BackendError, FencingToken, Key, Owner,
     backend::{
-        AbandonRequest, Abandoned, Acquired, Attempt, Category, Events, FenceVerdict, Finding,
-        Inspection, Mark, NewMark, Outcome, Profile, ReleaseRequest, Released, RenewRequest,
-        Renewed,
+        AbandonRequest, AbandonResponse, AcquireRequest, AcquireResponse, BackendProfile,
+        CallOutcome, ErrorCategory, EventHandler, FenceResult, Finding, KeyInspection, Mark,
+        NewMark, ReleaseRequest, ReleaseResponse, RenewRequest, RenewResponse,
     },
 };
 use prometheus::{Registry, TextEncoder};
@@ -34,8 +34,9 @@ use tokio::{sync::Notify, task::LocalSet};
 
 use crate::{
     engine::{
-        Applied, BackendConfig, Config, Ending, Engine, EngineError, EngineFailure, LeaseInfo,
-        Limits, OnTerm, OpenError, Opener, Options, Origin, Policy, Settings, WaiterHandle,
+        AcquireOptions, Applied, BackendConfig, Config, Engine, EngineError, EngineFailure,
+        LeaseInfo, Limits, OnTerm, OpenError, Opener, Origin, Policy, PolicySettings,
+        ShutdownOptions, WaiterHandle,
     },
     metrics::{Metrics, Operation},
     policy,
@@ -54,7 +55,7 @@ pub(super) enum Answer {
     /// No answer, but the call has its effect.
     Swallow,
     /// An error, and no effect.
-    Fail(Category, Outcome),
+    Fail(ErrorCategory, CallOutcome),
 }
 
 /// Holds answers back until it is opened.
@@ -144,35 +145,35 @@ struct Scripted {
 
 #[async_trait::async_trait]
 impl Backend for Scripted {
-    fn profile(&self) -> Profile {
+    fn profile(&self) -> BackendProfile {
         self.memory.profile()
     }
-    async fn acquire(&self, request: &Attempt) -> Result<Acquired, BackendError> {
+    async fn acquire(&self, request: &AcquireRequest) -> Result<AcquireResponse, BackendError> {
         self.script
             .play(Operation::Acquire, self.memory.acquire(request))
             .await
     }
-    async fn renew(&self, request: &RenewRequest) -> Result<Renewed, BackendError> {
+    async fn renew(&self, request: &RenewRequest) -> Result<RenewResponse, BackendError> {
         self.script
             .play(Operation::Renew, self.memory.renew(request))
             .await
     }
-    async fn release(&self, request: &ReleaseRequest) -> Result<Released, BackendError> {
+    async fn release(&self, request: &ReleaseRequest) -> Result<ReleaseResponse, BackendError> {
         self.script
             .play(Operation::Release, self.memory.release(request))
             .await
     }
-    async fn abandon(&self, request: &AbandonRequest) -> Result<Abandoned, BackendError> {
+    async fn abandon(&self, request: &AbandonRequest) -> Result<AbandonResponse, BackendError> {
         self.script
             .play(Operation::Abandon, self.memory.abandon(request))
             .await
     }
-    async fn inspect(&self, key: &Key) -> Result<Inspection, BackendError> {
+    async fn inspect(&self, key: &Key) -> Result<KeyInspection, BackendError> {
         self.script
             .play(Operation::Inspect, self.memory.inspect(key))
             .await
     }
-    async fn fence(&self, key: &Key, token: FencingToken) -> Result<FenceVerdict, BackendError> {
+    async fn fence(&self, key: &Key, token: FencingToken) -> Result<FenceResult, BackendError> {
         self.script
             .play(Operation::Fence, self.memory.fence(key, token))
             .await
@@ -189,7 +190,10 @@ impl Backend for Scripted {
             .await?;
         Ok(findings)
     }
-    fn run(self: Arc<Self>, events: Arc<dyn Events>) -> Pin<Box<dyn Future<Output = ()> + Send>> {
+    fn run(
+        self: Arc<Self>,
+        events: Arc<dyn EventHandler>,
+    ) -> Pin<Box<dyn Future<Output = ()> + Send>> {
         Arc::clone(&self.memory).run(events)
     }
 }
@@ -231,13 +235,13 @@ pub(super) struct Bench {
     pub(super) registry: Registry,
     pub(super) readiness: Readiness,
     pub(super) drain: Drain,
-    hand: Rc<ClockHand>,
+    hand: Rc<ManualClockHandle>,
     store: Rc<Store>,
-    ending: Rc<Cell<Ending>>,
+    ending: Rc<Cell<ShutdownOptions>>,
 }
 
 /// A policy from its spec in YAML.
-pub(super) fn settings(name: &str, spec: &str) -> Settings {
+pub(super) fn settings(name: &str, spec: &str) -> PolicySettings {
     let text = format!(
         "apiVersion: pawl.dev/v1alpha1\nkind: LockPolicy\nmetadata: {{name: {name}}}\nspec: {spec}"
     );
@@ -249,10 +253,10 @@ pub(super) fn key(text: &str) -> Key {
 }
 
 /// An ask that waits this long.
-pub(super) fn wait(seconds: u64) -> Options {
-    Options {
+pub(super) fn wait(seconds: u64) -> AcquireOptions {
+    AcquireOptions {
         wait: Some(Duration::from_secs(seconds)),
-        ..Options::default()
+        ..AcquireOptions::default()
     }
 }
 
@@ -297,7 +301,7 @@ impl Bench {
         )
     }
 
-    fn with(limits: Limits, clock: Clock, hand: Rc<ClockHand>, store: Rc<Store>) -> Self {
+    fn with(limits: Limits, clock: Clock, hand: Rc<ManualClockHandle>, store: Rc<Store>) -> Self {
         let (script, registry) = (Arc::new(Script::default()), Registry::new());
         let readiness = Readiness::new();
         let engine = Engine::new(Config {
@@ -344,10 +348,10 @@ impl Bench {
 
     /// Sets how the engine ends. Call it before the engine is started.
     pub(super) fn set_ending(&self, grace: Duration, on_term: OnTerm) {
-        self.ending.set(Ending::new(grace, on_term));
+        self.ending.set(ShutdownOptions::new(grace, on_term));
     }
 
-    pub(super) fn apply(&self, all: Vec<Settings>) -> Vec<Applied> {
+    pub(super) fn apply(&self, all: Vec<PolicySettings>) -> Vec<Applied> {
         self.engine.apply(all).into_values().collect()
     }
 
@@ -355,14 +359,18 @@ impl Bench {
         self.engine.policy("p").unwrap()
     }
 
-    pub(super) fn begin(&self, name: &str, ask: Options) -> Result<WaiterHandle, EngineError> {
+    pub(super) fn begin(
+        &self,
+        name: &str,
+        ask: AcquireOptions,
+    ) -> Result<WaiterHandle, EngineError> {
         self.engine.begin(&self.policy(), key(name), ask)
     }
 
     pub(super) fn begin_several(
         &self,
         names: &[&str],
-        ask: Options,
+        ask: AcquireOptions,
     ) -> Result<WaiterHandle, EngineError> {
         let keys: Vec<Key> = names.iter().map(|name| key(name)).collect();
         self.engine.begin(&self.policy(), keys, ask)
@@ -370,11 +378,15 @@ impl Bench {
 
     /// A lease that is granted at once.
     pub(super) fn grant(&self, name: &str) -> LeaseInfo {
-        self.try_now(name, Options::default()).unwrap()
+        self.try_now(name, AcquireOptions::default()).unwrap()
     }
 
     /// The answer to an ask that is answered at once.
-    pub(super) fn try_now(&self, name: &str, ask: Options) -> Result<LeaseInfo, EngineError> {
+    pub(super) fn try_now(
+        &self,
+        name: &str,
+        ask: AcquireOptions,
+    ) -> Result<LeaseInfo, EngineError> {
         now(&mut self.begin(name, ask)?).expect("the answer is there at the first poll")
     }
 

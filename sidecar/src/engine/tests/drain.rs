@@ -6,7 +6,7 @@ use pawl_lock::LossReason;
 
 use super::bench::{Answer, Bench, now, settings, turns, wait};
 use crate::{
-    engine::{Connected, EngineError, LeaseEvent, Limits, OnTerm, Options},
+    engine::{AcquireOptions, Connected, EngineError, LeaseEvent, Limits, OnTerm},
     metrics::Operation,
 };
 
@@ -53,7 +53,7 @@ fn a_drain_releases_every_hold_and_answers_every_caller() {
         turns().await;
         assert!(matches!(now(&mut waiter), Some(Err(EngineError::Draining))));
         assert!(matches!(
-            bench.begin("c", Options::default()),
+            bench.begin("c", AcquireOptions::default()),
             Err(EngineError::Draining)
         ));
         bench.pass(AN_APPLICATION_MAY_LIVE).await;
@@ -96,7 +96,7 @@ fn a_lapsing_lease_stands_until_its_promised_expiry_unless_it_has_a_stream() {
         assert_eq!(bench.holders("streamed").await, 0);
         assert_eq!(bench.holders("retained").await, 0);
         assert_eq!(bench.holders("plain").await, 1);
-        let told = plain.deadline.left(bench.engine.clock().now());
+        let told = plain.deadline.remaining(bench.engine.clock().now());
         bench.pass(told).await;
         assert_eq!(
             bench.holders("plain").await,
@@ -159,7 +159,7 @@ fn a_policy_for_correctness_releases_nothing_that_its_owner_did_not() {
         turns().await;
         bench.pass(AN_APPLICATION_MAY_LIVE).await;
         engine.await.unwrap().unwrap();
-        let told = plain.deadline.left(bench.engine.clock().now());
+        let told = plain.deadline.remaining(bench.engine.clock().now());
         bench.pass(told).await;
         assert_eq!(bench.holders("plain").await, 1);
         bench.pass_secs(4).await;
@@ -178,7 +178,7 @@ fn leases_live_on_for_the_grace_of_the_drain() {
         turns().await;
         assert!(matches!(now(&mut waiter), Some(Err(EngineError::Draining))));
         assert!(matches!(
-            bench.begin("c", Options::default()),
+            bench.begin("c", AcquireOptions::default()),
             Err(EngineError::Draining)
         ));
         bench.pass_secs(4).await;

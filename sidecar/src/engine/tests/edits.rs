@@ -3,11 +3,11 @@
 
 use std::time::Duration;
 
-use pawl_lock::lease::Mode;
+use pawl_lock::lease::LockMode;
 use proptest::{collection::vec, prelude::*};
 
 use super::bench::{Bench, now, on_bench, settings, turns};
-use crate::engine::{LeaseInfo, Options, WaiterHandle};
+use crate::engine::{AcquireOptions, LeaseInfo, WaiterHandle};
 
 const SPECS: [&str; 4] = [
     "{backend: {memory: {}}, lease: {ttl: 10s}}",
@@ -90,15 +90,15 @@ impl Callers {
                 ttl,
                 wait,
             } => {
-                let ask = Options {
+                let ask = AcquireOptions {
                     ttl: Some(Duration::from_secs(ttl)),
                     wait: Some(Duration::from_secs(wait)),
                     mode: if is_shared {
-                        Mode::Shared
+                        LockMode::Shared
                     } else {
-                        Mode::Exclusive
+                        LockMode::Exclusive
                     },
-                    ..Options::default()
+                    ..AcquireOptions::default()
                 };
                 if bench.engine.policy("p").is_err() {
                     return;
@@ -194,15 +194,15 @@ proptest! {
 #[test]
 fn a_waiter_behind_another_is_not_served_by_a_removed_policy() {
     on_bench(SPECS[0], async |bench| {
-        let ask = |mode, ttl| Options {
+        let ask = |mode, ttl| AcquireOptions {
             mode,
             ttl: Some(Duration::from_secs(ttl)),
             wait: Some(Duration::from_secs(9)),
-            ..Options::default()
+            ..AcquireOptions::default()
         };
-        let held = bench.try_now("a", ask(Mode::Shared, 10)).unwrap();
-        let mut first = bench.begin("a", ask(Mode::Exclusive, 10)).unwrap();
-        let mut second = bench.begin("a", ask(Mode::Shared, 10)).unwrap();
+        let held = bench.try_now("a", ask(LockMode::Shared, 10)).unwrap();
+        let mut first = bench.begin("a", ask(LockMode::Exclusive, 10)).unwrap();
+        let mut second = bench.begin("a", ask(LockMode::Shared, 10)).unwrap();
         bench.apply(vec![]);
         assert!(now(&mut first).unwrap().is_err());
         assert!(now(&mut second).unwrap().is_err());

@@ -4,12 +4,12 @@ use std::{sync::Arc, time::Duration};
 
 use pawl_lock::{
     LossReason,
-    backend::{Category, Outcome},
+    backend::{CallOutcome, ErrorCategory},
 };
 
 use super::bench::{Answer, Gate, now, on_bench, turns, wait};
 use crate::{
-    engine::{EngineError, Options},
+    engine::{AcquireOptions, EngineError},
     metrics::Operation,
 };
 
@@ -19,14 +19,14 @@ const SPEC: &str = "{backend: {memory: {}}, lease: {ttl: 3s, retain: 0s}}";
 fn a_call_without_an_answer_grants_nothing_and_is_compensated() {
     on_bench(SPEC, async |bench| {
         bench.script.set(Operation::Acquire, Answer::Swallow);
-        let mut asked = bench.begin("a", Options::default()).unwrap();
+        let mut asked = bench.begin("a", AcquireOptions::default()).unwrap();
         bench.pass(Duration::from_millis(1_100)).await;
         let Some(Err(EngineError::Backend { error, .. })) = now(&mut asked) else {
             panic!("an answer that did not come in time is an error");
         };
         assert_eq!(
             (error.category(), error.outcome()),
-            (Category::Timeout, Outcome::Unknown)
+            (ErrorCategory::Timeout, CallOutcome::Unknown)
         );
         bench.pass_secs(1).await;
         assert!(bench.script.calls(Operation::Abandon) > 0);
@@ -45,7 +45,7 @@ fn a_silent_backend_loses_the_lease_at_its_deadline_and_not_later() {
     on_bench(SPEC, async |bench| {
         let granted = bench.grant("a");
         bench.script.set_all(&Answer::Silence);
-        let left = granted.deadline.left(bench.engine.clock().now());
+        let left = granted.deadline.remaining(bench.engine.clock().now());
         bench
             .pass(left.saturating_sub(Duration::from_millis(1)))
             .await;
@@ -101,7 +101,7 @@ fn a_suspended_process_answers_lost_first() {
 #[test]
 fn a_grant_that_is_fetched_too_late_is_no_grant() {
     on_bench(SPEC, async |bench| {
-        let mut asked = bench.begin("a", Options::default()).unwrap();
+        let mut asked = bench.begin("a", AcquireOptions::default()).unwrap();
         bench.leap(Duration::from_hours(1));
         let answer = now(&mut asked).unwrap();
         assert!(
@@ -114,9 +114,9 @@ fn a_grant_that_is_fetched_too_late_is_no_grant() {
 #[test]
 fn a_failing_backend_is_logged_once_and_retried_with_a_backoff_until_it_recovers() {
     on_bench(SPEC, async |bench| {
-        let down = Answer::Fail(Category::Connection, Outcome::NotApplied);
+        let down = Answer::Fail(ErrorCategory::Connection, CallOutcome::NotApplied);
         bench.script.set_all(&down);
-        let failed = bench.try_now("a", Options::default()).unwrap_err();
+        let failed = bench.try_now("a", AcquireOptions::default()).unwrap_err();
         let EngineError::Backend { retry_after, .. } = &failed else {
             panic!("{failed}");
         };
@@ -135,7 +135,7 @@ fn a_failing_backend_is_logged_once_and_retried_with_a_backoff_until_it_recovers
             "a backend that is down makes no pod unready"
         );
         for _ in 0..100 {
-            let _ = bench.try_now("a", Options::default());
+            let _ = bench.try_now("a", AcquireOptions::default());
         }
         bench.pass_secs(60).await;
         let checks = bench.script.calls(Operation::Check) - before;
@@ -182,7 +182,11 @@ fn an_answer_that_is_there_at_the_timeout_counts() {
         bench
             .script
             .set(Operation::Acquire, Answer::Late(Arc::clone(&gate)));
-        let begin = |n| bench.begin(&format!("k{n}"), Options::default()).unwrap();
+        let begin = |n| {
+            bench
+                .begin(&format!("k{n}"), AcquireOptions::default())
+                .unwrap()
+        };
         let waiters: Vec<_> = (0..300).map(begin).collect();
         turns().await;
         gate.open();
@@ -198,15 +202,15 @@ fn an_answer_that_is_there_at_the_timeout_counts() {
 fn every_kind_of_failure_is_counted() {
     on_bench(SPEC, async |bench| {
         for (category, outcome) in [
-            (Category::Full, Outcome::NotApplied),
-            (Category::Config, Outcome::NotApplied),
-            (Category::Protocol, Outcome::Unknown),
+            (ErrorCategory::Full, CallOutcome::NotApplied),
+            (ErrorCategory::Config, CallOutcome::NotApplied),
+            (ErrorCategory::Protocol, CallOutcome::Unknown),
         ] {
             bench
                 .script
                 .set(Operation::Acquire, Answer::Fail(category, outcome));
             let failed = bench
-                .try_now(category.as_str(), Options::default())
+                .try_now(category.as_str(), AcquireOptions::default())
                 .unwrap_err();
             assert!(
                 matches!(failed, EngineError::Backend { error, .. } if error.category() == category)

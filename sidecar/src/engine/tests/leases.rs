@@ -5,13 +5,13 @@ use std::time::Duration;
 use pawl_crds::conditions::reasons;
 use pawl_lock::{
     LossReason,
-    backend::{Category, FenceVerdict, Finding, Outcome},
-    lease::{Mode, Renew},
+    backend::{CallOutcome, ErrorCategory, FenceResult, Finding},
+    lease::{LockMode, RenewMode},
 };
 
 use super::bench::{Answer, Bench, key, now, on_bench, settings, turns, wait};
 use crate::{
-    engine::{Connected, EngineError, LeaseEvent, LeaseId, Limit, Limits, Options},
+    engine::{AcquireOptions, Connected, EngineError, LeaseEvent, LeaseId, Limit, Limits},
     metrics::Operation,
 };
 
@@ -65,7 +65,7 @@ fn no_hold_is_retained_without_notifications() {
 fn a_held_key_is_refused_to_a_try_and_handed_to_the_waiter_on_release() {
     on_bench(SPEC, async |bench| {
         let first = bench.grant("a");
-        let refused = bench.try_now("a", Options::default()).unwrap_err();
+        let refused = bench.try_now("a", AcquireOptions::default()).unwrap_err();
         assert!(matches!(refused, EngineError::Held { .. }), "{refused}");
         let mut waiter = bench.begin("a", wait(5)).unwrap();
         assert!(now(&mut waiter).is_none());
@@ -103,16 +103,16 @@ fn waiter_count(bench: &super::bench::Bench) -> u64 {
 fn an_auto_renewed_lease_lives_on_and_a_manual_one_does_not() {
     on_bench(SPEC, async |bench| {
         let auto = bench.grant("auto");
-        let manual = Options {
-            renew: Some(Renew::Manual),
-            ..Options::default()
+        let manual = AcquireOptions {
+            renew: Some(RenewMode::Manual),
+            ..AcquireOptions::default()
         };
         let manual = bench.try_now("manual", manual).unwrap();
         bench.pass_secs(2).await;
         let info = bench.engine.renew(&manual.lease_id, None).await.unwrap();
         // The hold may have been renewed up to a tenth of a second before.
         assert!(
-            info.deadline.left(bench.engine.clock().now()) > Duration::from_millis(2_800),
+            info.deadline.remaining(bench.engine.clock().now()) > Duration::from_millis(2_800),
             "{:?}",
             info.deadline
         );
@@ -137,7 +137,7 @@ fn a_renewal_takes_a_new_ttl_within_the_policys_bounds() {
             .unwrap();
         assert_eq!(info.ttl.as_millis(), 9_000);
         assert!(
-            info.deadline.left(bench.engine.clock().now()) > Duration::from_millis(8_800),
+            info.deadline.remaining(bench.engine.clock().now()) > Duration::from_millis(8_800),
             "{:?}",
             info.deadline
         );
@@ -159,7 +159,7 @@ fn a_renewal_takes_a_new_ttl_within_the_policys_bounds() {
 fn a_renewal_that_fails_leaves_the_lease_to_its_deadline() {
     on_bench(SPEC, async |bench| {
         let lease = bench.grant("a").lease_id;
-        let down = Answer::Fail(Category::Connection, Outcome::NotApplied);
+        let down = Answer::Fail(ErrorCategory::Connection, CallOutcome::NotApplied);
         bench.script.set(Operation::Renew, down);
         let failed = bench
             .engine
@@ -205,7 +205,9 @@ fn a_lease_over_many_keys_may_have_several_renewals_under_way() {
     on_bench(SPEC, async |bench| {
         let names: Vec<String> = (0..64).map(|n| format!("k/{n}")).collect();
         let names: Vec<&str> = names.iter().map(String::as_str).collect();
-        let lease = now(&mut bench.begin_several(&names, Options::default()).unwrap());
+        let lease = now(&mut bench
+            .begin_several(&names, AcquireOptions::default())
+            .unwrap());
         let lease = lease.unwrap().unwrap().lease_id;
         bench.script.set(Operation::Renew, Answer::Silence);
         let longer = Some(Duration::from_secs(9));
@@ -256,9 +258,10 @@ fn events_show_renewals_uncertainty_and_loss_and_then_end() {
             now(&mut Box::pin(events.next())),
             Some(Some(LeaseEvent::Renewed { .. }))
         ));
-        bench
-            .script
-            .set_all(&Answer::Fail(Category::Connection, Outcome::NotApplied));
+        bench.script.set_all(&Answer::Fail(
+            ErrorCategory::Connection,
+            CallOutcome::NotApplied,
+        ));
         bench.pass(Duration::from_millis(1_500)).await;
         assert!(matches!(
             now(&mut Box::pin(events.next())),
@@ -341,9 +344,9 @@ fn only_a_lease_without_a_sign_of_life_ends_after_ten_minutes() {
         let bound = bench.grant("bound").lease_id;
         let gone = std::future::pending();
         bench.engine.release_when(&bound, gone).unwrap();
-        let ask = Options {
+        let ask = AcquireOptions {
             attached: true,
-            ..Options::default()
+            ..AcquireOptions::default()
         };
         let stream = bench.try_now("stream", ask).unwrap().lease_id;
         for _ in 0..4 {
@@ -369,9 +372,9 @@ fn loss(bench: &Bench, lease: &LeaseId) -> Option<LossReason> {
 #[test]
 fn a_lease_with_a_max_hold_of_its_own_has_no_idle_limit_by_default() {
     on_bench(UNLIMITED, async |bench| {
-        let ask = Options {
+        let ask = AcquireOptions {
             max_hold: Some(Duration::from_mins(20)),
-            ..Options::default()
+            ..AcquireOptions::default()
         };
         let lease = bench.try_now("a", ask).unwrap().lease_id;
         pass_mins(&bench, 19).await;
@@ -385,9 +388,9 @@ fn a_lease_with_a_max_hold_of_its_own_has_no_idle_limit_by_default() {
 fn a_look_at_the_events_does_not_end_the_attachment_of_the_acquiring_stream() {
     let spec = "{backend: {memory: {}}, lease: {ttl: 2s, idle: 4s}}";
     on_bench(spec, async |bench| {
-        let ask = Options {
+        let ask = AcquireOptions {
             attached: true,
-            ..Options::default()
+            ..AcquireOptions::default()
         };
         let stream = bench.try_now("a", ask).unwrap().lease_id;
         drop(bench.engine.attach(&stream).unwrap());
@@ -399,14 +402,14 @@ fn a_look_at_the_events_does_not_end_the_attachment_of_the_acquiring_stream() {
 #[test]
 fn shared_leases_live_side_by_side_and_keep_an_exclusive_one_out() {
     on_bench(SPEC, async |bench| {
-        let shared = Options {
-            mode: Mode::Shared,
-            ..Options::default()
+        let shared = AcquireOptions {
+            mode: LockMode::Shared,
+            ..AcquireOptions::default()
         };
         let first = bench.try_now("a", shared.clone()).unwrap();
         let second = bench.try_now("a", shared).unwrap();
         assert_ne!(first.grants[0].token, second.grants[0].token);
-        assert!(bench.try_now("a", Options::default()).is_err());
+        assert!(bench.try_now("a", AcquireOptions::default()).is_err());
         let info = bench
             .engine
             .inspect(&bench.policy(), &key("a"))
@@ -460,9 +463,10 @@ fn a_confirmed_release_waits_for_the_backend() {
 fn a_release_that_is_unconfirmed_can_be_asked_about_until_it_is() {
     on_bench(SPEC, async |bench| {
         let lease = bench.grant("a").lease_id;
-        bench
-            .script
-            .set_all(&Answer::Fail(Category::Connection, Outcome::Unknown));
+        bench.script.set_all(&Answer::Fail(
+            ErrorCategory::Connection,
+            CallOutcome::Unknown,
+        ));
         let unconfirmed = bench.engine.release(&lease, true).await;
         assert!(
             matches!(unconfirmed, Err(EngineError::Unconfirmed { .. })),
@@ -511,12 +515,12 @@ fn a_fence_knows_the_newest_token() {
         bench.engine.release(&old.lease_id, false).await.unwrap();
         let new = bench.grant("a");
         let fence = async |token| bench.engine.fence(&policy, &key("a"), token).await.unwrap();
-        assert_eq!(fence(new.grants[0].token).await, FenceVerdict::Newest);
-        assert_eq!(fence(new.grants[0].token).await, FenceVerdict::Newest);
+        assert_eq!(fence(new.grants[0].token).await, FenceResult::Newest);
+        assert_eq!(fence(new.grants[0].token).await, FenceResult::Newest);
         let highest = new.grants[0].token;
         assert_eq!(
             fence(old.grants[0].token).await,
-            FenceVerdict::Stale { highest }
+            FenceResult::Stale { highest }
         );
         let rejections = bench.metric("pawl_fence_rejections_total");
         assert_eq!(

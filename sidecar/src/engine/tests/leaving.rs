@@ -11,7 +11,7 @@ use std::{
 };
 
 use super::bench::{Answer, Gate, now, on_bench, settings, turns, wait};
-use crate::{engine::Options, metrics::Operation};
+use crate::{engine::AcquireOptions, metrics::Operation};
 
 const SPEC: &str = "{backend: {memory: {}}, lease: {ttl: 3s, retain: 0s}}";
 
@@ -24,7 +24,7 @@ fn waiters_for_a_held_key_have_a_place_in_the_queue() {
         bench.script.set(Operation::Acquire, late);
         let mut first = bench.begin("a", wait(9)).unwrap();
         let second = bench.begin("a", wait(9)).unwrap();
-        let mut a_try = bench.begin("b", Options::default()).unwrap();
+        let mut a_try = bench.begin("b", AcquireOptions::default()).unwrap();
         turns().await;
         assert_eq!(first.ahead(), None, "the key may be free");
         assert_eq!((second.ahead(), a_try.ahead()), (Some(1), None));
@@ -37,7 +37,7 @@ fn waiters_for_a_held_key_have_a_place_in_the_queue() {
         let engine = other.start();
         let (waits, tries) = (
             other.begin("a", wait(9)),
-            other.begin("a", Options::default()),
+            other.begin("a", AcquireOptions::default()),
         );
         let (waits, tries) = (waits.unwrap(), tries.unwrap());
         turns().await;
@@ -83,7 +83,7 @@ fn a_grant_that_raced_is_released() {
 #[test]
 fn a_grant_that_is_never_fetched_is_released() {
     on_bench(SPEC, async |bench| {
-        drop(bench.begin("a", Options::default()).unwrap());
+        drop(bench.begin("a", AcquireOptions::default()).unwrap());
         turns().await;
         assert_eq!(bench.holders("a").await, 0);
 

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::bench::{Bench, key, now, on_bench, settings, turns, wait};
-use crate::engine::{EngineError, FieldProblem, Limit, Limits, Options};
+use crate::engine::{AcquireOptions, EngineError, FieldProblem, Limit, Limits};
 
 fn limit(error: EngineError) -> (Limit, usize) {
     match error {
@@ -21,10 +21,10 @@ fn keys_that_are_held_are_bounded_and_retained_holds_make_room() {
             bench.engine.release(&used, false).await.unwrap();
             let first = bench.grant("a");
             let _second = bench.grant("b");
-            let refused = bench.try_now("c", Options::default()).unwrap_err();
+            let refused = bench.try_now("c", AcquireOptions::default()).unwrap_err();
             assert_eq!(limit(refused), (Limit::MaxHeld, 2));
             assert!(matches!(
-                bench.try_now("a", Options::default()),
+                bench.try_now("a", AcquireOptions::default()),
                 Err(EngineError::Held { .. })
             ));
             bench.engine.release(&first.lease_id, false).await.unwrap();
@@ -73,11 +73,11 @@ fn the_sidecar_has_bounds_of_its_own() {
     bench.run(async |bench| {
         let _first = bench.grant("a");
         let second = bench.grant("b");
-        let refused = bench.try_now("c", Options::default()).unwrap_err();
+        let refused = bench.try_now("c", AcquireOptions::default()).unwrap_err();
         assert_eq!(limit(refused), (Limit::Leases, 2));
         bench.engine.give_up(&second.lease_id);
         let _waiting = bench.begin("a", wait(9)).unwrap();
-        let refused = bench.try_now("c", Options::default()).unwrap_err();
+        let refused = bench.try_now("c", AcquireOptions::default()).unwrap_err();
         assert_eq!(limit(refused), (Limit::Waiters, 1));
     });
 }
@@ -144,13 +144,13 @@ fn the_policy_bounds_the_options_of_an_acquire() {
     let spec = "{backend: {memory: {}}, lease: {ttl: 1s, maxTtl: 5s, maxHold: 8s}, acquire: {wait: 1s, maxWait: 3s}}";
     on_bench(spec, async |bench| {
         let seconds = Duration::from_secs;
-        let problem = |ask: Options| match bench.begin("a", ask) {
+        let problem = |ask: AcquireOptions| match bench.begin("a", ask) {
             Err(EngineError::Invalid { field, problem }) => (field, problem),
             other => panic!("{other:?}"),
         };
-        let ttl = |ttl| Options {
+        let ttl = |ttl| AcquireOptions {
             ttl: Some(ttl),
-            ..Options::default()
+            ..AcquireOptions::default()
         };
         let most = seconds(5);
         assert_eq!(
@@ -168,9 +168,9 @@ fn the_policy_bounds_the_options_of_an_acquire() {
         );
         let most = seconds(3);
         assert_eq!(problem(wait(4)), ("wait", FieldProblem::TooLong { most }));
-        let max_hold = |hold| Options {
+        let max_hold = |hold| AcquireOptions {
             max_hold: Some(hold),
-            ..Options::default()
+            ..AcquireOptions::default()
         };
         let most = seconds(8);
         assert_eq!(
@@ -192,7 +192,7 @@ fn keys_outside_of_the_policy_are_refused_with_its_patterns() {
     on_bench(
         "{backend: {memory: {}}, keys: {allow: [\"a/*\", \"b/**\"]}}",
         async |bench| {
-            let refused = bench.begin("c", Options::default()).unwrap_err();
+            let refused = bench.begin("c", AcquireOptions::default()).unwrap_err();
             let EngineError::KeyNotAllowed { allowed, .. } = &refused else {
                 panic!("{refused}");
             };
@@ -235,7 +235,7 @@ fn the_only_policy_needs_no_name() {
 #[test]
 fn an_answer_is_there_exactly_once() {
     on_bench("{backend: {memory: {}}}", async |bench| {
-        let mut asked = bench.begin("a", Options::default()).unwrap();
+        let mut asked = bench.begin("a", AcquireOptions::default()).unwrap();
         assert!(now(&mut asked).unwrap().is_ok());
         assert_eq!(asked.ahead(), None);
         drop(asked);

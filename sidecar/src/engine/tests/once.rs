@@ -4,31 +4,31 @@ use std::{pin::pin, sync::Arc, time::Duration};
 
 use pawl_lock::{
     LossReason,
-    backend::{Category, Outcome},
-    lease::Mode,
+    backend::{CallOutcome, ErrorCategory},
+    lease::LockMode,
 };
 use tokio::time::timeout;
 
 use super::bench::{Answer, Bench, Gate, now, on_bench, settings, turns, wait};
 use crate::{
-    engine::{EngineError, Limit, Options},
+    engine::{AcquireOptions, EngineError, Limit},
     metrics::Operation,
 };
 
 const SPEC: &str = "{backend: {memory: {}}, lease: {ttl: 10s, retain: 60s}}";
 const PATIENCE: Duration = Duration::from_secs(10);
 
-fn once(seconds: u64) -> Options {
-    Options {
+fn once(seconds: u64) -> AcquireOptions {
+    AcquireOptions {
         keep: Some(Duration::from_secs(20)),
         ..wait(seconds)
     }
 }
 
-fn min_hold(seconds: u64) -> Options {
-    Options {
+fn min_hold(seconds: u64) -> AcquireOptions {
+    AcquireOptions {
         min_hold: Some(Duration::from_secs(seconds)),
-        ..Options::default()
+        ..AcquireOptions::default()
     }
 }
 
@@ -40,7 +40,7 @@ fn beside(one: &Bench, spec: &str) -> (Bench, tokio::task::AbortHandle) {
 }
 
 async fn is_held(bench: &Bench, name: &str) -> bool {
-    let mut asked = bench.begin(name, Options::default()).unwrap();
+    let mut asked = bench.begin(name, AcquireOptions::default()).unwrap();
     bench.pass(Duration::from_millis(100)).await;
     match now(&mut asked).unwrap() {
         Err(EngineError::Held { .. }) => true,
@@ -76,7 +76,7 @@ fn waiters_here_and_elsewhere_find_the_run_done_until_its_mark_ends() {
         assert_eq!(one.holders("a").await, 0, "the key is not retained");
 
         one.leap(Duration::from_secs(1));
-        let plain = two.begin("a", Options::default()).unwrap();
+        let plain = two.begin("a", AcquireOptions::default()).unwrap();
         let plain = timeout(PATIENCE, plain).await.unwrap().unwrap();
         assert!(matches!(
             one.try_now("a", once(0)),
@@ -164,7 +164,7 @@ fn a_mark_is_repeated_until_it_is_answered_or_the_deadline_is_near() {
 #[test]
 fn a_caller_that_leaves_or_cannot_read_the_mark_keeps_no_lease() {
     on_bench(SPEC, async |bench| {
-        let failure = Answer::Fail(Category::Unavailable, Outcome::NotApplied);
+        let failure = Answer::Fail(ErrorCategory::Unavailable, CallOutcome::NotApplied);
         bench.script.set(Operation::Mark, failure);
         assert!(matches!(
             bench.try_now("a", once(0)),
@@ -205,15 +205,15 @@ fn times_and_modes_that_do_not_fit_are_refused() {
     on_bench(SPEC, async |bench| {
         let keep = Some(Duration::from_hours(721));
         for (options, wrong) in [
-            (Options { keep, ..once(0) }, "keep"),
+            (AcquireOptions { keep, ..once(0) }, "keep"),
             (min_hold(301), "minHold"),
         ] {
             let refused = bench.begin("a", options);
             assert!(matches!(refused, Err(EngineError::Invalid { field, .. }) if field == wrong));
         }
         for options in [once(0), min_hold(1)] {
-            let mode = Mode::Shared;
-            let refused = bench.begin("a", Options { mode, ..options });
+            let mode = LockMode::Shared;
+            let refused = bench.begin("a", AcquireOptions { mode, ..options });
             assert!(matches!(refused, Err(EngineError::NotExclusive)));
         }
     });
@@ -247,7 +247,7 @@ fn the_min_hold_of_a_policy_outlasts_its_sidecar_and_no_lock_delay_follows() {
         one.pass_secs(1).await;
         assert!(!is_held(&one, "a").await);
 
-        drop(one.begin("b", Options::default()).unwrap());
+        drop(one.begin("b", AcquireOptions::default()).unwrap());
         assert!(
             !is_held(&one, "b").await,
             "a grant that nobody took closes nothing"
@@ -259,7 +259,7 @@ fn the_min_hold_of_a_policy_outlasts_its_sidecar_and_no_lock_delay_follows() {
 fn a_release_that_fails_does_not_end_the_min_hold() {
     on_bench(SPEC, async |bench| {
         let job = bench.try_now("a", min_hold(4)).unwrap().lease_id;
-        let failure = Answer::Fail(Category::Connection, Outcome::Unknown);
+        let failure = Answer::Fail(ErrorCategory::Connection, CallOutcome::Unknown);
         bench.script.set(Operation::Release, failure);
         bench.engine.release(&job, false).await.unwrap();
         assert!(is_held(&bench, "a").await);
@@ -278,7 +278,7 @@ fn the_min_hold_of_a_reused_hold_outlasts_the_death_of_its_sidecar() {
         let next = bench
             .begin(
                 "a",
-                Options {
+                AcquireOptions {
                     wait,
                     ..min_hold(10)
                 },
@@ -300,7 +300,7 @@ fn a_waiter_whose_time_ends_within_the_min_hold_finds_the_run_done() {
         let run = bench
             .try_now(
                 "a",
-                Options {
+                AcquireOptions {
                     keep,
                     ..min_hold(9)
                 },

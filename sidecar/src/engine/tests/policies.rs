@@ -5,7 +5,7 @@ use std::time::Duration;
 use pawl_lock::LossReason;
 
 use super::bench::{now, on_bench, settings, turns, wait};
-use crate::engine::{Applied, EngineError, Options, SWITCH_TIMEOUT};
+use crate::engine::{AcquireOptions, Applied, EngineError, SWITCH_TIMEOUT};
 
 const MEMORY: &str = "{backend: {memory: {}}}";
 /// Another scope is another backend.
@@ -23,7 +23,7 @@ fn new_terms_apply_to_later_grants() {
         );
         assert!(bench.engine.lease(&old.lease_id).is_ok());
         assert!(matches!(
-            bench.begin("a", Options::default()),
+            bench.begin("a", AcquireOptions::default()),
             Err(EngineError::KeyNotAllowed { .. })
         ));
         let new = bench.grant("b");
@@ -61,7 +61,7 @@ fn a_removed_policy_is_unknown_at_once_and_its_leases_live_on() {
         assert!(bench.engine.policy("p").is_err());
         let late = bench
             .engine
-            .begin(&policy, super::bench::key("c"), Options::default());
+            .begin(&policy, super::bench::key("c"), AcquireOptions::default());
         assert!(matches!(late, Err(EngineError::UnknownPolicy { .. })));
         turns().await;
         assert_eq!(bench.holders("b").await, 0);
@@ -121,7 +121,7 @@ fn a_new_backend_is_used_after_the_old_one_has_drained() {
             Some(Err(EngineError::PolicyDraining { .. }))
         ));
         assert!(matches!(
-            bench.begin("b", Options::default()),
+            bench.begin("b", AcquireOptions::default()),
             Err(EngineError::PolicyDraining { .. })
         ));
         assert_eq!(bench.status()["policies"][0]["state"], "Switching");
@@ -198,7 +198,7 @@ fn a_backend_that_cannot_be_opened_is_refused_or_the_last_good_one_kept() {
         let q = bench.engine.policy("q").unwrap();
         let refused = bench
             .engine
-            .begin(&q, super::bench::key("a"), Options::default());
+            .begin(&q, super::bench::key("a"), AcquireOptions::default());
         assert!(
             matches!(
                 refused,

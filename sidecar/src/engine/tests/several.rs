@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use pawl_lock::{LossReason, lease::Renew};
+use pawl_lock::{LossReason, lease::RenewMode};
 
 use super::bench::{Bench, key, now, on_bench, turns, wait};
-use crate::engine::{EngineError, FieldProblem, LeaseEvent, MAX_KEYS, Options};
+use crate::engine::{AcquireOptions, EngineError, FieldProblem, LeaseEvent, MAX_KEYS};
 
 const SPEC: &str = "{backend: {memory: {}}, lease: {ttl: 3s, retain: 0s}}";
 
@@ -13,7 +13,7 @@ const SPEC: &str = "{backend: {memory: {}}, lease: {ttl: 3s, retain: 0s}}";
 fn all_keys_come_under_one_id_in_the_order_of_their_bytes() {
     on_bench(SPEC, async |bench| {
         let granted = now(&mut bench
-            .begin_several(&["b", "a/1", "a"], Options::default())
+            .begin_several(&["b", "a/1", "a"], AcquireOptions::default())
             .unwrap());
         let granted = granted.unwrap().unwrap();
         let keys: Vec<&str> = granted
@@ -24,7 +24,7 @@ fn all_keys_come_under_one_id_in_the_order_of_their_bytes() {
         assert_eq!(keys, ["a", "a/1", "b"]);
         for name in keys {
             assert!(
-                bench.try_now(name, Options::default()).is_err(),
+                bench.try_now(name, AcquireOptions::default()).is_err(),
                 "{name} is held"
             );
         }
@@ -43,7 +43,7 @@ fn no_key_is_kept_when_one_is_refused() {
     on_bench(SPEC, async |bench| {
         let _b = bench.grant("b");
         let refused = now(&mut bench
-            .begin_several(&["c", "a", "b"], Options::default())
+            .begin_several(&["c", "a", "b"], AcquireOptions::default())
             .unwrap());
         let Some(Err(EngineError::Held { key: held, .. })) = refused else {
             panic!("{refused:?}");
@@ -97,8 +97,8 @@ fn the_wait_is_one_budget_for_all_keys() {
 fn taken_keys_are_renewed_for_an_owner_that_renews_manually() {
     on_bench(SPEC, async |bench| {
         let b = bench.grant("b");
-        let ask = Options {
-            renew: Some(Renew::Manual),
+        let ask = AcquireOptions {
+            renew: Some(RenewMode::Manual),
             ..wait(20)
         };
         let mut asked = bench.begin_several(&["a", "b"], ask).unwrap();
@@ -106,7 +106,7 @@ fn taken_keys_are_renewed_for_an_owner_that_renews_manually() {
         assert!(now(&mut asked).is_none());
         bench.engine.release(&b.lease_id, false).await.unwrap();
         let granted = now(&mut asked).unwrap().unwrap();
-        let left = granted.deadline.left(bench.engine.clock().now());
+        let left = granted.deadline.remaining(bench.engine.clock().now());
         assert!(left > Duration::from_millis(1_900), "{left:?}");
         bench.pass_secs(4).await;
         let lost = bench.engine.lease(&granted.lease_id);
@@ -126,7 +126,7 @@ fn taken_keys_are_renewed_for_an_owner_that_renews_manually() {
 fn the_loss_of_one_key_is_the_loss_of_all() {
     on_bench(SPEC, async |bench| {
         let granted = now(&mut bench
-            .begin_several(&["a", "b"], Options::default())
+            .begin_several(&["a", "b"], AcquireOptions::default())
             .unwrap());
         let granted = granted.unwrap().unwrap();
         let mut events = bench.engine.subscribe(&granted.lease_id).unwrap();
@@ -140,7 +140,7 @@ fn the_loss_of_one_key_is_the_loss_of_all() {
             let mut state = bench.engine.state();
             let reason = LossReason::NotOwner;
             let lease = part.lease;
-            let revoke = pawl_lock::slot::Event::Revoke { lease, reason };
+            let revoke = pawl_lock::slot::SlotEvent::Revoke { lease, reason };
             state.slots.push(part.slot, revoke);
             state.settle(now);
         }
@@ -163,7 +163,7 @@ fn the_loss_of_one_key_is_the_loss_of_all() {
         let held = bench.engine.state().slots.held();
         assert_eq!(held, 0, "its sibling went with it");
         for key in ["a", "b"] {
-            let refused = bench.try_now(key, Options::default());
+            let refused = bench.try_now(key, AcquireOptions::default());
             assert!(
                 matches!(refused, Err(EngineError::Held { .. })),
                 "the owner was told of 10 s, and has no stream: {refused:?}"
@@ -246,8 +246,11 @@ fn keys_are_checked_before_any_is_taken() {
     on_bench(
         "{backend: {memory: {}}, keys: {allow: [\"a/*\"]}}",
         async |bench| {
-            let wrong =
-                |names: &[&str]| bench.begin_several(names, Options::default()).unwrap_err();
+            let wrong = |names: &[&str]| {
+                bench
+                    .begin_several(names, AcquireOptions::default())
+                    .unwrap_err()
+            };
             let problem = |error: EngineError| match error {
                 EngineError::Invalid {
                     field: "keys",
@@ -268,7 +271,9 @@ fn keys_are_checked_before_any_is_taken() {
                 EngineError::KeyNotAllowed { .. }
             ));
             assert_eq!(bench.slots(), 0);
-            let most = now(&mut bench.begin_several(&many[1..], Options::default()).unwrap());
+            let most = now(&mut bench
+                .begin_several(&many[1..], AcquireOptions::default())
+                .unwrap());
             assert_eq!(most.unwrap().unwrap().grants.len(), MAX_KEYS);
         },
     );

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::bench::{Bench, key, now, on_bench, settings, turns, wait};
-use crate::engine::{EngineError, Options};
+use crate::engine::{AcquireOptions, EngineError};
 
 const SPEC: &str = "{backend: {memory: {}}, lease: {ttl: 10s, retain: 60s}}";
 
@@ -111,7 +111,7 @@ fn a_key_that_another_sidecar_holds_is_shown_as_the_backend_sees_it() {
         assert_eq!(info.holders.len(), 1);
         assert_eq!(info.holders[0].token, Some(granted.grants[0].token));
         assert!(info.is_confirmed, "its sidecar says so");
-        let mut asked = two.begin("a", Options::default()).unwrap();
+        let mut asked = two.begin("a", AcquireOptions::default()).unwrap();
         one.pass(Duration::from_millis(20)).await;
         let Some(Err(EngineError::Held { holder, .. })) = now(&mut asked) else {
             panic!("it is held");

@@ -12,7 +12,7 @@ use pawl_crds::{
 };
 use pawl_lock::{
     Backend,
-    backend::{Category, Outcome},
+    backend::{CallOutcome, ErrorCategory},
 };
 
 use super::files::{Files, LOGIN, LoginFiles, SENTINEL_LOGIN};
@@ -89,7 +89,7 @@ pub(super) fn credentials(
 ) -> Result<CredentialsSource, OpenError> {
     let login = files.login(login, named, user)?;
     let source = CredentialsSource::new(move || {
-        let login = login().map_err(|error| failure(Category::Config, &error))?;
+        let login = login().map_err(|error| failure(ErrorCategory::Config, &error))?;
         Ok(Credentials {
             username: login.username,
             password: login.password,
@@ -102,13 +102,13 @@ pub(super) fn credentials(
 pub(super) fn tls_source(files: &Files, tls: &pawl_crds::Tls) -> Result<TlsSource, OpenError> {
     let configuration = files.tls(tls)?;
     Ok(TlsSource::new(move || {
-        configuration().map_err(|error| failure(Category::Tls, &error))
+        configuration().map_err(|error| failure(ErrorCategory::Tls, &error))
     }))
 }
 
 /// The error of a connection that cannot be prepared, before any request to the server.
-fn failure(category: Category, error: &dyn std::error::Error) -> Failure {
-    Failure::new(category, Outcome::NotApplied, error.to_string())
+fn failure(category: ErrorCategory, error: &dyn std::error::Error) -> Failure {
+    Failure::new(category, CallOutcome::NotApplied, error.to_string())
 }
 
 fn invalid(message: &str) -> OpenError {

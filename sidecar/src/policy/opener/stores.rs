@@ -3,7 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use pawl_backends::{
-    Login, Source,
+    Login, ValueSource,
     bucket::{Bucket, BucketConfig},
     etcd::{Etcd, EtcdConfig},
     kubernetes::{ApiAccess, Budget, Kubernetes, KubernetesConfig},
@@ -11,7 +11,7 @@ use pawl_backends::{
 };
 use pawl_crds::{SecretRef, Tls, conditions::reasons};
 use pawl_kit::clock::Clock;
-use pawl_lock::{Backend, BackendError, backend::Category};
+use pawl_lock::{Backend, BackendError, backend::ErrorCategory};
 
 use super::files::{Files, LOGIN};
 use crate::engine::{BackendConfig, OpenError};
@@ -108,10 +108,14 @@ pub(super) fn bucket(
     })))
 }
 
-fn login(files: &Files, named: Option<&SecretRef>) -> Result<Source<Option<Login>>, OpenError> {
+fn login(
+    files: &Files,
+    named: Option<&SecretRef>,
+) -> Result<ValueSource<Option<Login>>, OpenError> {
     let read = files.login(LOGIN, named, None)?;
     let missing = |message| {
-        BackendError::refused(Category::Config, message).with_reason(reasons::SECRET_MISSING)
+        BackendError::not_applied(ErrorCategory::Config, message)
+            .with_reason(reasons::SECRET_MISSING)
     };
     Ok(Arc::new(move || {
         let login = read().map_err(|error| missing(error.to_string()))?;
@@ -125,9 +129,12 @@ fn login(files: &Files, named: Option<&SecretRef>) -> Result<Source<Option<Login
     }))
 }
 
-fn trust(files: &Files, tls: Option<&Tls>) -> Result<Source<Arc<rustls::ClientConfig>>, OpenError> {
+fn trust(
+    files: &Files,
+    tls: Option<&Tls>,
+) -> Result<ValueSource<Arc<rustls::ClientConfig>>, OpenError> {
     let read = files.tls(&tls.cloned().unwrap_or_default())?;
     Ok(Arc::new(move || {
-        read().map_err(|error| BackendError::refused(Category::Tls, error.to_string()))
+        read().map_err(|error| BackendError::not_applied(ErrorCategory::Tls, error.to_string()))
     }))
 }

@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use pawl_kit::clock::{Clock, Wall};
+use pawl_kit::clock::{Clock, WallTime};
 use pawl_lock::Instant;
 
 use crate::engine::Engine;
@@ -17,8 +17,8 @@ const TOLERANCE: Duration = Duration::from_millis(100);
 #[derive(Debug)]
 pub(super) struct Restarts {
     /// The start of the boot clock, as the wall clock showed it when the sidecar started.
-    boot: Wall,
-    last: Option<Wall>,
+    boot: WallTime,
+    last: Option<WallTime>,
 }
 
 impl Restarts {
@@ -31,7 +31,7 @@ impl Restarts {
 
     /// Tells the engine that the oldest process of the application runs since `started`, in whole seconds of the wall clock.
     /// If that clock was set since the sidecar started, the instant is unknown, and nothing happens.
-    pub(super) fn note(&mut self, engine: &Engine, started: Option<Wall>) {
+    pub(super) fn note(&mut self, engine: &Engine, started: Option<WallTime>) {
         let Some(started) = started.filter(|started| self.last != Some(*started)) else {
             return;
         };
@@ -45,7 +45,7 @@ impl Restarts {
     }
 
     /// The instant of a past time of the wall clock, or a little earlier.
-    fn instant(&self, clock: &Clock, started: Wall) -> Option<Instant> {
+    fn instant(&self, clock: &Clock, started: WallTime) -> Option<Instant> {
         let boot = clock.boot();
         let moved = boot.max(self.boot).saturating_since(boot.min(self.boot));
         let since_boot = started.saturating_since(boot).saturating_sub(TOLERANCE);

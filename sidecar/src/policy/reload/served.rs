@@ -9,7 +9,7 @@ use pawl_crds::{Purpose, conditions::reasons};
 use pawl_lock::PolicyName;
 
 use super::Loaded;
-use crate::engine::{Applied, FileFault};
+use crate::engine::{Applied, PolicyFileError};
 
 const WITHOUT_OPERATOR: &str =
     "without an operator, take the file away until no sidecar shows the policy in /status";
@@ -47,7 +47,7 @@ impl Served {
         &mut self,
         chosen: &mut BTreeMap<PolicyName, Loaded>,
         changed: &mut Vec<String>,
-    ) -> BTreeMap<String, FileFault> {
+    ) -> BTreeMap<String, PolicyFileError> {
         let mut faults = BTreeMap::new();
         let mut waiting = BTreeSet::new();
         chosen.retain(|name, next| {
@@ -60,7 +60,7 @@ impl Served {
             }
             let origin = &next.settings.origin;
             let file = origin.file.clone();
-            let fault = FileFault {
+            let fault = PolicyFileError {
                 file: file.clone(),
                 hash: origin.hash.clone(),
                 generation: origin.generation,

@@ -17,7 +17,7 @@ use tokio::task::LocalSet;
 
 use super::*;
 use crate::{
-    engine::{BackendConfig, Config, Ending, Limits, OpenError, Opener, Options},
+    engine::{AcquireOptions, BackendConfig, Config, Limits, OpenError, Opener, ShutdownOptions},
     policy::Backends,
 };
 
@@ -262,14 +262,16 @@ fn the_kubelets_swap_is_seen_and_leases_live_through_it() {
     runtime.block_on(LocalSet::new().run_until(async {
         let drain = pawl_kit::drain::Drain::new();
         let (engine, signal) = (sidecar.engine.clone(), drain.signal());
-        tokio::task::spawn_local(async move { engine.run(signal, Ending::default()).await });
+        tokio::task::spawn_local(
+            async move { engine.run(signal, ShutdownOptions::default()).await },
+        );
         tokio::task::spawn_local(sidecar.reloader().run(Hangups::install().unwrap(), ()));
         assert_eq!(sidecar.served(), [("p".to_owned(), 1)]);
         let policy = sidecar.engine.policy("-").unwrap();
         let key = Key::try_new("a").unwrap();
         let held = sidecar
             .engine
-            .acquire(&policy, key, Options::default())
+            .acquire(&policy, key, AcquireOptions::default())
             .await
             .unwrap();
         mount(sidecar.dir.path(), "..2026_02", &memory("p", 2));
@@ -339,11 +341,15 @@ fn a_policy_that_is_made_anew_elsewhere_waits_for_the_leases_of_the_old_one() {
     runtime.block_on(LocalSet::new().run_until(async {
         let drain = pawl_kit::drain::Drain::new();
         let (engine, signal) = (sidecar.engine.clone(), drain.signal());
-        tokio::task::spawn_local(async move { engine.run(signal, Ending::default()).await });
+        tokio::task::spawn_local(
+            async move { engine.run(signal, ShutdownOptions::default()).await },
+        );
         tokio::task::spawn_local(sidecar.reloader().run(Hangups::install().unwrap(), ()));
         let policy = sidecar.engine.policy("-").unwrap();
         let key = Key::try_new("a").unwrap();
-        let held = sidecar.engine.acquire(&policy, key, Options::default());
+        let held = sidecar
+            .engine
+            .acquire(&policy, key, AcquireOptions::default());
         let held = held.await.unwrap();
         let state = || sidecar.engine.status().status()["policies"][0]["state"].clone();
         fs::remove_file(sidecar.path("p.yaml")).unwrap();

@@ -11,7 +11,7 @@ use pawl_crds::conditions::reasons;
 use pawl_kit::secrets::Fingerprint;
 use pawl_lock::{
     BackendError,
-    backend::{Category, Outcome},
+    backend::{CallOutcome, ErrorCategory},
 };
 
 use super::{BucketConfig, transport::Transport};
@@ -51,7 +51,7 @@ impl Client {
         let objects = self.make((self.config.login)()?).map_err(|_| {
             let message = "the credentials of the bucket cannot be used: gs:// needs the JSON key of a service account as the password, \
                            az:// the storage account as the username and its key as the password";
-            BackendError::refused(Category::Config, message)
+            BackendError::not_applied(ErrorCategory::Config, message)
         })?;
         *made = Some((files, Arc::clone(&objects)));
         Ok(objects)
@@ -72,7 +72,7 @@ impl Client {
                 "{} does not answer as a bucket does: check endpoint and credentials ({error})",
                 self.config.url
             );
-            BackendError::new(Category::Config, Outcome::Unknown, message)
+            BackendError::new(ErrorCategory::Config, CallOutcome::Unknown, message)
                 .with_reason(reasons::VERSION_UNSUPPORTED)
         })
     }

@@ -4,8 +4,8 @@ use object_store::path::Path;
 use pawl_crds::conditions::reasons;
 use pawl_lock::{
     BackendError,
-    backend::{Category, Finding},
-    record::Version,
+    backend::{ErrorCategory, Finding},
+    record::RecordVersion,
 };
 
 use super::BucketStore;
@@ -40,7 +40,7 @@ impl BucketStore {
             }
             let message = "the bucket's server accepts a write whose condition (If-Match, If-None-Match) does not hold, so a key \
                            could have two holders: use a server with conditional writes";
-            Err(BackendError::refused(Category::Unsafe, message)
+            Err(BackendError::not_applied(ErrorCategory::Unsafe, message)
                 .with_reason(reasons::VERSION_UNSUPPORTED))
         };
         self.is_safe.get_or_try_init(probe).await.copied()
@@ -59,7 +59,7 @@ impl BucketStore {
             return Ok(());
         }
         let message = "the bucket's server refuses a write whose condition (If-Match) holds: use a server with conditional writes";
-        Err(BackendError::refused(Category::Config, message)
+        Err(BackendError::not_applied(ErrorCategory::Config, message)
             .with_reason(reasons::VERSION_UNSUPPORTED))
     }
 
@@ -84,7 +84,7 @@ impl BucketStore {
         };
         let verdict = || async {
             match probe().await {
-                Err(error) if error.category() == Category::Config => Ok(false),
+                Err(error) if error.category() == ErrorCategory::Config => Ok(false),
                 verdict => verdict,
             }
         };
@@ -92,12 +92,16 @@ impl BucketStore {
         Ok(self.client.bucket().0 == "s3" && *self.can_delete.get_or_try_init(verdict).await?)
     }
 
-    async fn accepts(&self, path: &Path, version: Option<&Version>) -> Result<bool, BackendError> {
+    async fn accepts(
+        &self,
+        path: &Path,
+        version: Option<&RecordVersion>,
+    ) -> Result<bool, BackendError> {
         Ok(self.put(path, b"{}".into(), version).await?.is_some())
     }
 }
 
 /// A version that no object has.
-fn stale() -> Version {
+fn stale() -> RecordVersion {
     super::version(Some(format!("\"{:032}\"", 1)), Some("1".to_owned()))
 }

@@ -21,15 +21,15 @@ use pawl_crds::conditions::reasons;
 use pawl_kit::tls::tls_explanation;
 use pawl_lock::{
     BackendError,
-    backend::{Category, Outcome},
+    backend::{CallOutcome, ErrorCategory},
 };
 use tokio_util::sync::CancellationToken;
 
 use crate::{
-    Source,
+    ValueSource,
     cas::server_clock::ServerClock,
     connection::{
-        link::{Dial, Link},
+        manager::{ConnectionManager, Dialer},
         pool,
     },
 };
@@ -46,14 +46,14 @@ tokio::task_local! {
 
 #[derive(Clone)]
 pub(super) struct Transport {
-    link: Link<Clients>,
+    link: ConnectionManager<Clients>,
     bucket: String,
     server_clock: Arc<ServerClock>,
 }
 
-struct Clients(Source<Arc<rustls::ClientConfig>>);
+struct Clients(ValueSource<Arc<rustls::ClientConfig>>);
 
-impl Dial for Clients {
+impl Dialer for Clients {
     type Connection = Http;
 
     async fn dial(&self, _: usize, _: &CancellationToken) -> Result<Http, BackendError> {
@@ -63,12 +63,12 @@ impl Dial for Clients {
 
 impl Transport {
     pub(super) fn new(
-        tls: Source<Arc<rustls::ClientConfig>>,
+        tls: ValueSource<Arc<rustls::ClientConfig>>,
         bucket: &str,
         server_clock: Arc<ServerClock>,
     ) -> Self {
         Self {
-            link: Link::to(Clients(tls), Arc::default()),
+            link: ConnectionManager::to(Clients(tls), Arc::default()),
             bucket: bucket.to_owned(),
             server_clock,
         }
@@ -79,7 +79,8 @@ impl Transport {
             && let Ok(Some(known)) = DELETE_IF.try_with(Clone::clone)
         {
             let value = known.e_tag.and_then(|value| value.parse().ok());
-            let missing = || BackendError::refused(Category::Config, "an object has no version");
+            let missing =
+                || BackendError::not_applied(ErrorCategory::Config, "an object has no version");
             request
                 .headers_mut()
                 .insert(http::header::IF_MATCH, value.ok_or_else(missing)?);
@@ -142,15 +143,15 @@ fn refusal(server: &str, is_bucket: bool, answer: &Response<Bytes>) -> Option<Ba
             return None;
         }
         (507, _) => {
-            return Some(BackendError::refused(
-                Category::Full,
+            return Some(BackendError::not_applied(
+                ErrorCategory::Full,
                 message("is out of space"),
             ));
         }
         (408 | 429 | 499 | 500 | 502.., _) | (_, "RequestTimeout" | "IncompleteBody") => {
             return Some(BackendError::new(
-                Category::Unavailable,
-                Outcome::Unknown,
+                ErrorCategory::Unavailable,
+                CallOutcome::Unknown,
                 message("cannot serve now"),
             ));
         }
@@ -189,7 +190,7 @@ fn refusal(server: &str, is_bucket: bool, answer: &Response<Bytes>) -> Option<Ba
             "does not answer as a bucket with conditional writes does: check endpoint",
         ),
     };
-    Some(BackendError::refused(Category::Config, message(what)).with_reason(reason))
+    Some(BackendError::not_applied(ErrorCategory::Config, message(what)).with_reason(reason))
 }
 
 #[async_trait::async_trait]

@@ -5,7 +5,7 @@ use std::{sync::Arc, time::Duration};
 use pawl_kit::clock::Clock;
 use pawl_lock::Ttl;
 
-use crate::{Login, Scope, Source, connection::backoff::FilesVersion};
+use crate::{Login, Scope, ValueSource, connection::backoff::FilesVersion};
 
 /// The configuration of a [`super::Etcd`].
 #[derive(Clone)]
@@ -13,9 +13,9 @@ pub struct EtcdConfig {
     /// Client URLs of the members of one cluster: `http://host:port` or `https://host:port`.
     pub endpoints: Vec<String>,
     /// The login, read before each connection; `None` if there is no authentication.
-    pub login: Source<Option<Login>>,
+    pub login: ValueSource<Option<Login>>,
     /// TLS for `https://` endpoints, read before each connection.
-    pub tls: Option<Source<Arc<rustls::ClientConfig>>>,
+    pub tls: Option<ValueSource<Arc<rustls::ClientConfig>>>,
     /// The version of the policy's secret files. While the login or a certificate is refused, another version causes the next attempt
     /// at once.
     pub files: FilesVersion,

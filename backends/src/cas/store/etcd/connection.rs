@@ -10,7 +10,7 @@ use http::uri::PathAndQuery;
 use hyper::{body::Incoming, client::conn::http2::SendRequest};
 use parking_lot::Mutex;
 use pawl_kit::secrets::Fingerprint;
-use pawl_lock::{BackendError, backend::Category};
+use pawl_lock::{BackendError, backend::ErrorCategory};
 use prost::Message;
 use tokio::{task::JoinSet, time::timeout};
 use tokio_util::sync::CancellationToken;
@@ -26,13 +26,13 @@ use super::{
 use crate::{
     cas::server_clock::ServerClock,
     connection::{
-        backoff, link,
-        link::{Dial, Open},
+        backoff, manager,
+        manager::{Dialer, OpenConnection},
     },
 };
 
-pub(super) type Connections = link::Link<Cluster>;
-pub(super) type Link = Open<Connection>;
+pub(super) type Connections = manager::ConnectionManager<Cluster>;
+pub(super) type Link = OpenConnection<Connection>;
 
 /// The members, and the access to them.
 pub(super) struct Cluster {
@@ -69,7 +69,7 @@ impl tower::Service<http::Request<Body>> for Channel {
     }
 }
 
-impl Dial for Cluster {
+impl Dialer for Cluster {
     type Connection = Connection;
 
     fn members(&self) -> usize {
@@ -85,7 +85,7 @@ impl Dial for Cluster {
         member: usize,
         left: &CancellationToken,
     ) -> Result<Connection, BackendError> {
-        let limit = link::step(self.members());
+        let limit = manager::step(self.members());
         let endpoint = self.endpoints[member].clone();
         let tls = self.config.tls.as_ref().map(|tls| tls()).transpose()?;
         let Dialled { sender, driver } = endpoint
@@ -106,7 +106,7 @@ impl Dial for Cluster {
 impl Connections {
     /// The limit for each step of making a connection.
     pub(super) fn step(&self) -> Duration {
-        link::step(self.dial().members())
+        manager::step(self.dial().members())
     }
 
     /// Reads the clock of the connected member again. gRPC responses do not show it.
@@ -144,9 +144,9 @@ impl Connections {
             // Also if the policy has one address: it may be a name for several members.
             if matches!(
                 error.category(),
-                Category::Connection | Category::Unavailable
+                ErrorCategory::Connection | ErrorCategory::Unavailable
             ) {
-                link.leave();
+                link.discard();
             }
             error
         })
@@ -165,7 +165,7 @@ impl Connections {
         }
         let logged_in = link.log_in(&self.dial().config, self.step()).await;
         logged_in.inspect_err(|error| {
-            link.leave();
+            link.discard();
             if backoff::is_configured(error.category()) {
                 self.failed(link, error);
             }

@@ -5,7 +5,7 @@ use std::{sync::Arc, time::Duration};
 use hyper::client::conn::http2::{self, SendRequest};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use pawl_kit::tls::{tls_explanation, tls_reason_in};
-use pawl_lock::{BackendError, backend::Category};
+use pawl_lock::{BackendError, backend::ErrorCategory};
 use rustls::pki_types::ServerName;
 use tokio::{
     io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _},
@@ -157,13 +157,13 @@ impl Endpoint {
         }
         if answer.starts_with(b"HTTP/1.") && answer.get(9) == Some(&b'5') {
             let message = format!("etcd at {} cannot serve now", self.name());
-            return connecting(Category::Unavailable, message);
+            return connecting(ErrorCategory::Unavailable, message);
         }
         let message = format!(
             "{} is not a client URL of etcd 3.4 or newer: GET /version does not answer as etcd does",
             self.url
         );
-        connecting(Category::Config, message).with_reason("VersionUnsupported")
+        connecting(ErrorCategory::Config, message).with_reason("VersionUnsupported")
     }
 
     /// The error of a connection that was closed without a reason. `or` is the fault of the configuration that it may have.
@@ -172,7 +172,7 @@ impl Endpoint {
             "etcd at {} closed the connection: it cannot serve now, or it {or}",
             self.name()
         );
-        connecting(Category::Unavailable, message)
+        connecting(ErrorCategory::Unavailable, message)
     }
 
     async fn open(
@@ -203,14 +203,14 @@ impl Endpoint {
     fn untrusted(&self, reason: &str) -> BackendError {
         let (name, explanation) = (self.name(), tls_explanation(reason));
         connecting(
-            Category::Tls,
+            ErrorCategory::Tls,
             format!("etcd at {name} {explanation} ({reason})"),
         )
     }
 
     fn failed(&self, error: &dyn std::error::Error) -> BackendError {
         let message = format!("etcd at {} cannot be reached: {error}", self.name());
-        connecting(Category::Connection, message)
+        connecting(ErrorCategory::Connection, message)
     }
 }
 
@@ -293,10 +293,10 @@ mod tests {
             .with_no_client_auth();
         let tls = Arc::new(tls);
         for (scheme, expected) in [
-            ("http", Category::Unavailable),
-            ("http", Category::Unavailable),
-            ("https", Category::Unavailable),
-            ("http", Category::Config),
+            ("http", ErrorCategory::Unavailable),
+            ("http", ErrorCategory::Unavailable),
+            ("https", ErrorCategory::Unavailable),
+            ("http", ErrorCategory::Config),
         ] {
             let endpoint = Endpoint::parse(&format!("{scheme}://{address}")).unwrap();
             let server_clock = ServerClock::new(pawl_kit::clock::Clock::system());

@@ -2,7 +2,7 @@
 
 use pawl_lock::{
     BackendError,
-    backend::{Category, Outcome},
+    backend::{CallOutcome, ErrorCategory},
 };
 use tonic::{Code, Status};
 
@@ -35,53 +35,67 @@ pub(super) fn of_call(server: &str, status: &Status) -> BackendError {
     let error = |category, outcome, what| BackendError::new(category, outcome, message(what));
     if text == NO_SPACE {
         let remedy = "is out of space and grants nothing until it is compacted, defragmented and its alarm disarmed";
-        return error(Category::Full, Outcome::NotApplied, remedy);
+        return error(ErrorCategory::Full, CallOutcome::NotApplied, remedy);
     }
     if text == NO_LEADER {
         return error(
-            Category::Unavailable,
-            Outcome::NotApplied,
+            ErrorCategory::Unavailable,
+            CallOutcome::NotApplied,
             "cannot serve now",
         );
     }
     match status.code() {
         Code::PermissionDenied => error(
-            Category::Config,
-            Outcome::NotApplied,
+            ErrorCategory::Config,
+            CallOutcome::NotApplied,
             "refuses the user: grant readwrite on the prefix pawl/",
         ),
-        Code::Unauthenticated => error(Category::Config, Outcome::NotApplied, "refuses the login"),
+        Code::Unauthenticated => error(
+            ErrorCategory::Config,
+            CallOutcome::NotApplied,
+            "refuses the login",
+        ),
         Code::InvalidArgument if text.contains(NO_LOGIN) => error(
-            Category::Config,
-            Outcome::NotApplied,
+            ErrorCategory::Config,
+            CallOutcome::NotApplied,
             "needs a login: set credentialsSecretRef",
         ),
-        Code::InvalidArgument if text.contains("authentication failed") => {
-            error(Category::Config, Outcome::NotApplied, "refuses the login")
-        }
+        Code::InvalidArgument if text.contains("authentication failed") => error(
+            ErrorCategory::Config,
+            CallOutcome::NotApplied,
+            "refuses the login",
+        ),
         Code::InvalidArgument | Code::OutOfRange | Code::FailedPrecondition | Code::NotFound => {
-            error(Category::Protocol, Outcome::NotApplied, "refuses the call")
+            error(
+                ErrorCategory::Protocol,
+                CallOutcome::NotApplied,
+                "refuses the call",
+            )
         }
-        Code::ResourceExhausted => {
-            error(Category::Unavailable, Outcome::NotApplied, "is overloaded")
-        }
+        Code::ResourceExhausted => error(
+            ErrorCategory::Unavailable,
+            CallOutcome::NotApplied,
+            "is overloaded",
+        ),
         Code::DataLoss => error(
-            Category::Unavailable,
-            Outcome::NotApplied,
+            ErrorCategory::Unavailable,
+            CallOutcome::NotApplied,
             "serves nothing, because the data of its members differs: restore the members that are wrong",
         ),
-        Code::Unavailable if text.starts_with("etcdserver") => {
-            error(Category::Unavailable, Outcome::Unknown, "cannot serve now")
-        }
+        Code::Unavailable if text.starts_with("etcdserver") => error(
+            ErrorCategory::Unavailable,
+            CallOutcome::Unknown,
+            "cannot serve now",
+        ),
         Code::Unimplemented => error(
-            Category::Config,
-            Outcome::NotApplied,
+            ErrorCategory::Config,
+            CallOutcome::NotApplied,
             "does not serve the v3 API",
         )
         .with_reason("VersionUnsupported"),
         _ => BackendError::new(
-            Category::Connection,
-            Outcome::Unknown,
+            ErrorCategory::Connection,
+            CallOutcome::Unknown,
             format!("the connection to etcd at {server} broke"),
         )
         .with_source(status.clone()),
@@ -89,17 +103,21 @@ pub(super) fn of_call(server: &str, status: &Status) -> BackendError {
 }
 
 /// The error of a connection that could not be made.
-pub(super) fn connecting(category: Category, message: String) -> BackendError {
-    BackendError::new(category, Outcome::NotApplied, message)
+pub(super) fn connecting(category: ErrorCategory, message: String) -> BackendError {
+    BackendError::new(category, CallOutcome::NotApplied, message)
 }
 
 /// The error of a member that did not answer in time while a connection to it was made.
 pub(super) fn silent(server: &str) -> BackendError {
     let message = format!("etcd at {server} does not answer");
-    connecting(Category::Timeout, message)
+    connecting(ErrorCategory::Timeout, message)
 }
 
 /// An answer, or a stored record, that cannot be parsed.
 pub(super) fn not_understood(what: &str) -> BackendError {
-    BackendError::new(Category::Protocol, Outcome::Unknown, what.to_owned())
+    BackendError::new(
+        ErrorCategory::Protocol,
+        CallOutcome::Unknown,
+        what.to_owned(),
+    )
 }

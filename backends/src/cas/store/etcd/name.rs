@@ -2,7 +2,7 @@
 
 use pawl_lock::Key;
 
-use super::Name;
+use super::RecordName;
 use crate::Scope;
 
 /// The prefixes of the keys, sorted as etcd lists them: pagination relies on this order.
@@ -10,20 +10,20 @@ const KINDS: [&str; 3] = ["pawl/fence/", "pawl/heartbeat/", "pawl/lock/"];
 const SWEEP: &str = "pawl/sweep/";
 
 /// The key of a record.
-pub(super) fn stored(scope: &Scope, name: &Name) -> Vec<u8> {
+pub(super) fn stored(scope: &Scope, name: &RecordName) -> Vec<u8> {
     let [fence, heartbeat, lock] = KINDS;
     let stored = match name {
-        Name::Fence(key) => format!("{fence}{}", scope.name(key)),
-        Name::Lock(key) => format!("{lock}{}", scope.name(key)),
-        Name::Heartbeat(id) => format!("{heartbeat}{scope}|{id}"),
-        Name::Floor => format!("pawl/base/{scope}|"),
-        Name::Sweep => format!("{SWEEP}{scope}"),
+        RecordName::Fence(key) => format!("{fence}{}", scope.name(key)),
+        RecordName::Lock(key) => format!("{lock}{}", scope.name(key)),
+        RecordName::Heartbeat(id) => format!("{heartbeat}{scope}|{id}"),
+        RecordName::Floor => format!("pawl/base/{scope}|"),
+        RecordName::Sweep => format!("{SWEEP}{scope}"),
     };
     stored.into_bytes()
 }
 
 /// The record of a key.
-pub(super) fn parse(scope: &Scope, stored: &[u8]) -> Option<Name> {
+pub(super) fn parse(scope: &Scope, stored: &[u8]) -> Option<RecordName> {
     let stored = std::str::from_utf8(stored).ok()?;
     let part = |kind| {
         let rest = stored.strip_prefix(kind)?.strip_prefix(scope.as_str())?;
@@ -31,12 +31,12 @@ pub(super) fn parse(scope: &Scope, stored: &[u8]) -> Option<Name> {
     };
     let [fence, heartbeat, lock] = KINDS;
     if let Some(key) = part(fence) {
-        return Key::try_new(key).ok().map(Name::Fence);
+        return Key::try_new(key).ok().map(RecordName::Fence);
     }
     if let Some(key) = part(lock) {
-        return Key::try_new(key).ok().map(Name::Lock);
+        return Key::try_new(key).ok().map(RecordName::Lock);
     }
-    part(heartbeat)?.parse().ok().map(Name::Heartbeat)
+    part(heartbeat)?.parse().ok().map(RecordName::Heartbeat)
 }
 
 /// The first key, and the end, of all keys with this prefix.
@@ -53,7 +53,7 @@ pub(super) fn range(prefix: String) -> (Vec<u8>, Vec<u8>) {
 /// The ranges that have the records after this one.
 pub(super) fn ranges_after(
     scope: &Scope,
-    after: Option<&Name>,
+    after: Option<&RecordName>,
 ) -> impl Iterator<Item = (Vec<u8>, Vec<u8>)> {
     let after = after.map(|name| [stored(scope, name), vec![0]].concat());
     let ranges = KINDS.map(|kind| range(format!("{kind}{scope}|")));
@@ -72,9 +72,9 @@ mod tests {
         let scope = Scope::with_prefix("s").unwrap();
         let key = Key::try_new("a|b/c").unwrap();
         let names = [
-            Name::Fence(key.clone()),
-            Name::Lock(key),
-            Name::Heartbeat(0x1f),
+            RecordName::Fence(key.clone()),
+            RecordName::Lock(key),
+            RecordName::Heartbeat(0x1f),
         ];
         let mut last = None;
         for (index, name) in names.iter().enumerate() {

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use pawl_lock::{BackendError, backend::Category};
+use pawl_lock::{BackendError, backend::ErrorCategory};
 
 use super::{
     RANGE, TXN,
@@ -11,7 +11,7 @@ use super::{
     proto::{Done, Header, Op, RangeRequest, RangeResponse, TxnResponse},
     transaction,
 };
-use crate::{joint, joint::Joint};
+use crate::{batcher, batcher::Batcher};
 
 /// The most reads of a transaction. etcd accepts 128 operations by default.
 const MAX_JOINED: usize = 128;
@@ -19,11 +19,11 @@ const MAX_JOINED: usize = 128;
 type Read = Result<(Option<Header>, RangeResponse), BackendError>;
 
 /// The reads that wait to be sent.
-pub(super) struct Reads(Joint<RangeRequest, Read>);
+pub(super) struct Reads(Batcher<RangeRequest, Read>);
 
 impl Reads {
     pub(super) const fn new() -> Self {
-        Self(Joint::new(MAX_JOINED))
+        Self(Batcher::new(MAX_JOINED))
     }
 
     /// Reads a range, with the header of the answer. Linearizable.
@@ -34,7 +34,7 @@ impl Reads {
         range: RangeRequest,
     ) -> Read {
         let (connections, link) = (connections.clone(), Arc::clone(link));
-        let answer = self.0.ask(range, |ranges| async move {
+        let answer = self.0.submit(range, |ranges| async move {
             read_all(&connections, &link, ranges).await
         });
         let missing = || Err(errors::not_understood("etcd did not answer a read"));
@@ -51,8 +51,8 @@ async fn read_all(
     if count > 1 {
         match read_together(connections, link, ranges.clone()).await {
             // Together they can be more than an answer may contain.
-            Err(error) if error.category() == Category::Protocol => {}
-            Err(error) => return joint::for_each(error, count),
+            Err(error) if error.category() == ErrorCategory::Protocol => {}
+            Err(error) => return batcher::for_each(error, count),
             Ok(answers) => return answers,
         }
     }

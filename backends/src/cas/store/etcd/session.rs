@@ -6,10 +6,10 @@
 
 use std::sync::Arc;
 
-use pawl_lock::record::Version;
+use pawl_lock::record::RecordVersion;
 
 use super::{connection::Link, proto::KeyValue};
-use crate::cas::store::Stored;
+use crate::cas::store::StoredRecord;
 
 /// A period in which the cluster's history is known to be continuous. It ends with its connection,
 /// or when a restore is detected behind a proxy that kept the connection open.
@@ -24,12 +24,12 @@ impl Session {
     }
 
     /// The version of a record that was written at `revision`.
-    pub(super) fn version(&self, revision: i64) -> Version {
-        Version(format!("{}/{revision}", self.number).into())
+    pub(super) fn version(&self, revision: i64) -> RecordVersion {
+        RecordVersion(format!("{}/{revision}", self.number).into())
     }
 
     /// The revision of a version; `None` if the version comes from another session.
-    pub(super) fn revision(&self, version: &Version) -> Option<i64> {
+    pub(super) fn revision(&self, version: &RecordVersion) -> Option<i64> {
         let (number, revision) = version.0.split_once('/')?;
         if number.parse() != Ok(self.number) {
             return None;
@@ -38,7 +38,7 @@ impl Session {
     }
 
     /// The record in a response of this session.
-    pub(super) fn stored(&self, kv: KeyValue) -> Stored {
-        Stored::new(kv.value, self.version(kv.mod_revision))
+    pub(super) fn stored(&self, kv: KeyValue) -> StoredRecord {
+        StoredRecord::new(kv.value, self.version(kv.mod_revision))
     }
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use parking_lot::{Mutex, MutexGuard};
 use pawl_lock::{
     BackendError, Instant,
-    backend::{Category, Outcome},
+    backend::{CallOutcome, ErrorCategory},
 };
 
 use super::proto::Header;
@@ -49,7 +49,7 @@ impl Trust {
                 closed_until: now.saturating_add(longest),
                 is_news: true,
             };
-            return Err(restored(longest).with_outcome(Outcome::Unknown));
+            return Err(restored(longest).with_outcome(CallOutcome::Unknown));
         }
         state.cluster = header.cluster_id;
         state.revision = state.revision.max(header.revision);
@@ -95,7 +95,7 @@ pub(super) fn restored(left: Duration) -> BackendError {
          ended",
         left.as_secs() + 1
     );
-    BackendError::new(Category::Unavailable, Outcome::NotApplied, message)
+    BackendError::new(ErrorCategory::Unavailable, CallOutcome::NotApplied, message)
         .with_reason("EtcdRestored")
 }
 

@@ -19,7 +19,7 @@ use super::{
     session::Session,
 };
 use crate::cas::{
-    store::{Name, Store as _, Watch, Watcher},
+    store::{RecordName, Store as _, WatchCommand, Watcher},
     watches,
 };
 
@@ -33,12 +33,12 @@ struct Watches {
     requests: mpsc::UnboundedSender<WatchRequest>,
     last: i64,
     /// The number of each record's watch. The first watch has none.
-    ids: HashMap<Name, i64>,
+    ids: HashMap<RecordName, i64>,
 }
 
 impl Watches {
     /// Watches a record from a revision on.
-    fn begin(&mut self, name: Option<Name>, key: Vec<u8>, start_revision: i64) {
+    fn begin(&mut self, name: Option<RecordName>, key: Vec<u8>, start_revision: i64) {
         self.last += 1;
         let create = WatchCreate {
             key,
@@ -54,7 +54,7 @@ impl Watches {
         watch_id == 1 || self.ids.values().any(|id| *id == watch_id)
     }
 
-    fn end(&mut self, name: &Name) {
+    fn end(&mut self, name: &RecordName) {
         if let Some(watch_id) = self.ids.remove(name) {
             self.send(None, Some(WatchCancel { watch_id }));
         }
@@ -102,7 +102,7 @@ impl EtcdStore {
             changes = link.stream(WATCH, requests) => {
                 changes.map_err(|status| errors::of_call(&link.name(), &status))?
             }
-            () = link.is_left() => return Err(errors::silent(&link.name())),
+            () = link.discarded() => return Err(errors::silent(&link.name())),
         };
         watcher.forget();
         let mut reads = FuturesUnordered::new();
@@ -126,7 +126,7 @@ impl EtcdStore {
                     self.report(session, watcher, change);
                 }
                 watch = watcher.next_watch(), if reads.len() < MAX_READS => match watch {
-                    Watch::Begin(name, version) => {
+                    WatchCommand::Begin(name, version) => {
                         let known = version.and_then(|version| session.revision(&version));
                         let from = known.unwrap_or_else(|| self.trust.revision());
                         let key = name::stored(&self.config.scope, &name);
@@ -134,12 +134,12 @@ impl EtcdStore {
                         if known.is_none() {
                             reads.push(async move {
                                 let read = self.read(&name).await?;
-                                watcher.changed(&name, read, self.wall());
+                                watcher.changed(&name, read, self.wall_clock_ms());
                                 Ok::<_, BackendError>(())
                             });
                         }
                     }
-                    Watch::End(name) => watches.end(&name),
+                    WatchCommand::End(name) => watches.end(&name),
                 },
                 Some(read) = reads.next() => read?,
             }
@@ -154,7 +154,7 @@ impl EtcdStore {
             };
             if let Some(name) = name::parse(&self.config.scope, &kv.key) {
                 let stored = (!is_deletion).then(|| session.stored(kv));
-                watcher.changed(&name, stored, self.wall());
+                watcher.changed(&name, stored, self.wall_clock_ms());
             }
         }
     }
@@ -169,7 +169,7 @@ async fn next(
         change = changes.message() => {
             change.map_err(|status| errors::of_call(&link.name(), &status))?
         }
-        () = link.is_left() => None,
+        () = link.discarded() => None,
     };
     if change.is_some() {
         link.heard();

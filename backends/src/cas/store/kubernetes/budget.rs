@@ -4,7 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
 use pawl_kit::clock::Clock;
-use pawl_lock::{BackendError, Instant, backend::Category};
+use pawl_lock::{BackendError, Instant, backend::ErrorCategory};
 
 /// The sustained pause between two attempts of a sidecar: 25 a second.
 const PAUSE: Duration = Duration::from_millis(40);
@@ -49,7 +49,10 @@ impl Budget {
         let message = format!(
             "the API server is overloaded and asked for a pause of {left:.1?} (Retry-After)"
         );
-        Err(BackendError::refused(Category::Unavailable, message))
+        Err(BackendError::not_applied(
+            ErrorCategory::Unavailable,
+            message,
+        ))
     }
 
     /// Notes the server's `Retry-After`.

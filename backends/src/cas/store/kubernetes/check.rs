@@ -6,7 +6,7 @@ use futures::future::try_join_all;
 use parking_lot::Mutex;
 use pawl_lock::{
     BackendError, Instant,
-    backend::{Category, Finding, Outcome},
+    backend::{CallOutcome, ErrorCategory, Finding},
 };
 use serde_json::{Value, json};
 
@@ -40,7 +40,7 @@ impl KubernetesStore {
         let missing = match self.missing().await {
             Ok(missing) => missing,
             // The account may not create access reviews, so missing permissions show only in failed calls.
-            Err(error) if error.category() == Category::Config => Vec::new(),
+            Err(error) if error.category() == ErrorCategory::Config => Vec::new(),
             Err(error) => return Err(error),
         };
         let namespace = self.config.namespace.as_str();
@@ -50,8 +50,8 @@ impl KubernetesStore {
                  a Role that allows get, list, watch, create, update and delete"
             );
             return Err(BackendError::new(
-                Category::Config,
-                Outcome::NotApplied,
+                ErrorCategory::Config,
+                CallOutcome::NotApplied,
                 message,
             ));
         }

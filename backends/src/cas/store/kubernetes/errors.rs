@@ -8,7 +8,7 @@ use pawl_crds::conditions::reasons;
 use pawl_kit::tls::tls_explanation;
 use pawl_lock::{
     BackendError,
-    backend::{Category, Outcome},
+    backend::{CallOutcome, ErrorCategory},
 };
 
 use crate::connection::pool;
@@ -55,10 +55,10 @@ impl Operation {
     }
 
     /// Whether the request may have taken effect if there was no answer.
-    pub(super) const fn outcome(self) -> Outcome {
+    pub(super) const fn outcome(self) -> CallOutcome {
         match self {
-            Self::Create | Self::Update | Self::Delete => Outcome::Unknown,
-            Self::Get | Self::List | Self::Watch | Self::Review => Outcome::NotApplied,
+            Self::Create | Self::Update | Self::Delete => CallOutcome::Unknown,
+            Self::Get | Self::List | Self::Watch | Self::Review => CallOutcome::NotApplied,
         }
     }
 }
@@ -73,48 +73,48 @@ pub(super) fn refused(
     let words = words(body);
     if status == StatusCode::BAD_REQUEST && TLS_EXPECTED.iter().any(|text| words.contains(text)) {
         return BackendError::new(
-            Category::Tls,
-            Outcome::NotApplied,
+            ErrorCategory::Tls,
+            CallOutcome::NotApplied,
             format!("the API server {} (tls_expected)", explain("tls_expected")),
         );
     }
     let (verb, resource) = (operation.verb(), operation.resource());
     let (category, outcome, message) = match status {
         StatusCode::UNAUTHORIZED => (
-            Category::Config,
-            Outcome::NotApplied,
+            ErrorCategory::Config,
+            CallOutcome::NotApplied,
             "the API server does not accept this service account (401): its token is missing, expired or from another \
              cluster"
                 .to_owned(),
         ),
         StatusCode::FORBIDDEN => (
-            Category::Config,
-            Outcome::NotApplied,
+            ErrorCategory::Config,
+            CallOutcome::NotApplied,
             format!("the service account may not {verb} {resource} in namespace {namespace}: {words}"),
         ),
         StatusCode::NOT_FOUND => (
-            Category::Config,
-            Outcome::NotApplied,
+            ErrorCategory::Config,
+            CallOutcome::NotApplied,
             format!("the API server has no namespace {namespace}: {words}"),
         ),
         StatusCode::TOO_MANY_REQUESTS => (
-            Category::Unavailable,
-            Outcome::NotApplied,
+            ErrorCategory::Unavailable,
+            CallOutcome::NotApplied,
             "the API server has too many requests (429)".to_owned(),
         ),
         StatusCode::PAYLOAD_TOO_LARGE => (
-            Category::Full,
-            Outcome::NotApplied,
+            ErrorCategory::Full,
+            CallOutcome::NotApplied,
             format!("the object is too large for the API server: {words}"),
         ),
         status if status.is_server_error() => (
-            Category::Unavailable,
+            ErrorCategory::Unavailable,
             operation.outcome(),
             format!("the API server failed to {verb} a Lease ({}): {words}", status.as_u16()),
         ),
         status => (
-            Category::Protocol,
-            Outcome::NotApplied,
+            ErrorCategory::Protocol,
+            CallOutcome::NotApplied,
             format!("the API server refused to {verb} a Lease ({}): {words}", status.as_u16()),
         ),
     };
@@ -130,7 +130,7 @@ pub(super) fn refused(
 pub(super) fn unanswered(error: &(dyn StdError + 'static)) -> BackendError {
     if let Some(kube::Error::Auth(error)) = error.downcast_ref() {
         let message = format!("the service account's token cannot be read: {error}");
-        return BackendError::refused(Category::Config, message);
+        return BackendError::not_applied(ErrorCategory::Config, message);
     }
     pool::unanswered("the API server", error, explain)
 }
@@ -161,14 +161,15 @@ fn explain(reason: &str) -> &'static str {
 pub(super) fn no_access(error: &(dyn StdError + 'static)) -> BackendError {
     let message = "there is neither a kubeconfig nor a service account's token to reach the API server with \
                    (automountServiceAccountToken)";
-    BackendError::new(Category::Config, Outcome::NotApplied, message).with_source(error.to_string())
+    BackendError::new(ErrorCategory::Config, CallOutcome::NotApplied, message)
+        .with_source(error.to_string())
 }
 
 /// A name that cannot be part of a request.
 pub(super) fn not_a_request(error: http::Error) -> BackendError {
     BackendError::new(
-        Category::Protocol,
-        Outcome::NotApplied,
+        ErrorCategory::Protocol,
+        CallOutcome::NotApplied,
         "a request cannot be made",
     )
     .with_source(error)

@@ -5,13 +5,13 @@ use k8s_openapi::{
 };
 use pawl_lock::{
     PolicyName,
-    record::{Record, Version, heartbeat::HeartbeatId},
+    record::{LockRecord, RecordVersion, heartbeat::HeartbeatId},
 };
 use serde_json::{Value, json};
 
 use crate::{
     Scope,
-    cas::store::{Name, Put, Stored, hash},
+    cas::store::{ConditionalWrite, RecordName, StoredRecord, hash},
 };
 
 const RECORD: &str = "pawl.dev/record";
@@ -34,7 +34,7 @@ impl Leases {
         Self { scope, policy }
     }
 
-    pub(super) fn name(&self, name: &Name) -> String {
+    pub(super) fn name(&self, name: &RecordName) -> String {
         format!("pawl.{}.{}", self.policy, name.short(&self.scope))
     }
 
@@ -44,15 +44,18 @@ impl Leases {
     }
 
     /// The record in a Lease, and its name.
-    pub(super) fn named(&self, lease: Lease) -> Option<(Name, Stored)> {
+    pub(super) fn named(&self, lease: Lease) -> Option<(RecordName, StoredRecord)> {
         let object = lease.metadata.name.clone()?;
         let short = object.strip_prefix(&format!("pawl.{}.", self.policy))?;
         let stored = stored(lease);
-        Some((Name::of_short(&self.scope, short, &stored.value)?, stored))
+        Some((
+            RecordName::of_short(&self.scope, short, &stored.value)?,
+            stored,
+        ))
     }
 
     /// The Lease that a write stores.
-    pub(super) fn object(&self, put: &Put<'_>, wall: i64) -> Value {
+    pub(super) fn object(&self, put: &ConditionalWrite<'_>, wall: i64) -> Value {
         let mut metadata = put.version.map_or_else(|| json!({}), preconditions);
         metadata["name"] = self.name(put.name).into();
         metadata["annotations"] = json!({ RECORD: String::from_utf8_lossy(&put.value) });
@@ -77,23 +80,23 @@ pub(super) fn heartbeat_label(id: HeartbeatId) -> String {
 }
 
 /// The record in a Lease. That of another program has an empty value, which is refused when it is parsed.
-pub(super) fn stored(lease: Lease) -> Stored {
+pub(super) fn stored(lease: Lease) -> StoredRecord {
     let metadata = lease.metadata;
     let value = metadata.annotations.unwrap_or_default().remove(RECORD);
     let parts = [metadata.uid, metadata.resource_version].map(Option::unwrap_or_default);
-    Stored::new(
+    StoredRecord::new(
         value.unwrap_or_default().into_bytes(),
-        Version(parts.join("/").into()),
+        RecordVersion(parts.join("/").into()),
     )
 }
 
 /// The fields that a write compares. Without the `uid`, the API server would create a deleted Lease anew.
-pub(super) fn preconditions(version: &Version) -> Value {
+pub(super) fn preconditions(version: &RecordVersion) -> Value {
     let (uid, version) = version.0.split_once('/').unwrap_or_default();
     json!({"uid": uid, "resourceVersion": version})
 }
 
-fn holder(record: &Record) -> Option<Value> {
+fn holder(record: &LockRecord) -> Option<Value> {
     let mut holders = record.claims.iter().filter(|claim| claim.is_held());
     let first = holders.next()?;
     let identity = match holders.count() {

@@ -8,7 +8,7 @@ use kube::{
     Client, Config,
     client::{Body, ConfigExt as _},
 };
-use pawl_lock::{BackendError, backend::Category};
+use pawl_lock::{BackendError, backend::ErrorCategory};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 use tokio_util::sync::CancellationToken;
@@ -20,11 +20,11 @@ use super::{
     errors::{self, Operation},
 };
 use crate::{
-    cas::store::Page,
-    connection::{link::Dial, pool},
+    cas::store::RecordPage,
+    connection::{manager::Dialer, pool},
 };
 
-impl Dial for ApiAccess {
+impl Dialer for ApiAccess {
     /// It reloads tokens and certificates from their files when they change.
     type Connection = Client;
 
@@ -91,7 +91,7 @@ impl KubernetesStore {
             status if status.is_success() => {
                 serde_json::from_slice(answer.body()).map_err(|error| {
                     let what = "the answer of the API server cannot be parsed";
-                    BackendError::new(Category::Protocol, operation.outcome(), what)
+                    BackendError::new(ErrorCategory::Protocol, operation.outcome(), what)
                         .with_source(error)
                 })
             }
@@ -104,7 +104,7 @@ impl KubernetesStore {
         &self,
         query: &str,
         from: Option<String>,
-    ) -> Result<(Page, String), BackendError> {
+    ) -> Result<(RecordPage, String), BackendError> {
         let from = from.unwrap_or_default();
         let path = format!("?{query}&limit=200&continue={from}");
         let list: Option<List<Lease>> = self.send(Operation::List, &path, None).await?;
@@ -112,7 +112,7 @@ impl KubernetesStore {
         let records = items
             .into_iter()
             .filter_map(|lease| self.leases.named(lease));
-        let page = Page {
+        let page = RecordPage {
             records: records.collect(),
             next: metadata.continue_.filter(|next| !next.is_empty()),
         };

@@ -15,12 +15,12 @@ use futures::{
 };
 use k8s_openapi::api::coordination::v1::Lease;
 use kube::api::WatchEvent;
-use pawl_lock::{BackendError, Instant, backend::Category, record::heartbeat::HeartbeatId};
+use pawl_lock::{BackendError, Instant, backend::ErrorCategory, record::heartbeat::HeartbeatId};
 use tokio::time::sleep;
 
 use super::{KubernetesStore, errors, lease::heartbeat_label};
 use crate::cas::{
-    store::{Name, Store as _, Watch, Watcher},
+    store::{RecordName, Store as _, WatchCommand, Watcher},
     watches,
 };
 
@@ -34,13 +34,13 @@ impl KubernetesStore {
     pub(super) async fn keep_watching(&self, watcher: &impl Watcher) {
         let mut names = HashSet::new();
         // The watch of the scope has no name.
-        let mut running: HashMap<Option<Name>, AbortHandle> = HashMap::new();
+        let mut running: HashMap<Option<RecordName>, AbortHandle> = HashMap::new();
         let mut watches = FuturesUnordered::new();
         loop {
             tokio::select! {
                 watch = watcher.next_watch() => match watch {
-                    Watch::Begin(name, _) => names.insert(Some(name)),
-                    Watch::End(name) => names.remove(&Some(name)),
+                    WatchCommand::Begin(name, _) => names.insert(Some(name)),
+                    WatchCommand::End(name) => names.remove(&Some(name)),
                 },
                 Some(_) = watches.next() => continue,
             };
@@ -66,7 +66,7 @@ impl KubernetesStore {
     }
 
     /// Watches a record, or the scope. Does not end.
-    async fn follow(&self, watcher: &impl Watcher, name: Option<Name>) {
+    async fn follow(&self, watcher: &impl Watcher, name: Option<RecordName>) {
         let query = match &name {
             Some(name) => format!("fieldSelector=metadata.name%3D{}", self.leases.name(name)),
             None => self.leases.selector(),
@@ -94,7 +94,7 @@ impl KubernetesStore {
         loop {
             let (page, version) = self.page(query, from).await?;
             for (name, stored) in page.records {
-                watcher.changed(&name, Some(stored), self.wall());
+                watcher.changed(&name, Some(stored), self.wall_clock_ms());
             }
             from = page.next;
             if from.is_none() {
@@ -133,17 +133,17 @@ impl KubernetesStore {
                 };
                 *failures = 0;
                 if let Some((name, stored)) = self.leases.named(lease) {
-                    watcher.changed(&name, exists.then_some(stored), self.wall());
+                    watcher.changed(&name, exists.then_some(stored), self.wall_clock_ms());
                 }
             }
             Ok(())
         };
         tokio::select! {
             ended = report => ended.map_err(|error| match error {
-                kube::Error::Api(status) if status.code < 500 => BackendError::refused(Category::Config, status.message),
+                kube::Error::Api(status) if status.code < 500 => BackendError::not_applied(ErrorCategory::Config, status.message),
                 error => errors::unanswered(&error),
             }),
-            () = client.is_left() => Ok(()),
+            () = client.discarded() => Ok(()),
             () = sleep(LONGEST) => Ok(()),
         }
     }

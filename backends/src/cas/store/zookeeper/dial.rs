@@ -5,7 +5,7 @@ use std::sync::Arc;
 use bytes::{Buf as _, BytesMut};
 use pawl_crds::conditions::reasons;
 use pawl_kit::tls::{tls_explanation, tls_reason_in};
-use pawl_lock::{BackendError, backend::Category};
+use pawl_lock::{BackendError, backend::ErrorCategory};
 use rustls::pki_types::ServerName;
 use tokio::{
     io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _},
@@ -27,7 +27,7 @@ pub(super) async fn open(
 ) -> Result<Box<dyn Stream>, BackendError> {
     let tcp = TcpStream::connect(server).await.map_err(|error| {
         let what = format!("cannot be reached: {error}");
-        failed(server, Category::Connection, &what)
+        failed(server, ErrorCategory::Connection, &what)
     })?;
     let _ = tcp.set_nodelay(true);
     let mut stream: Box<dyn Stream> = match tls {
@@ -38,7 +38,7 @@ pub(super) async fn open(
             let name = ServerName::try_from(host).map_err(|_| {
                 failed(
                     server,
-                    Category::Tls,
+                    ErrorCategory::Tls,
                     "has no name that a certificate can have",
                 )
             })?;
@@ -62,7 +62,7 @@ pub(super) async fn receive_session(
     let foreign = || {
         failed(
             server,
-            Category::Config,
+            ErrorCategory::Config,
             "does not speak ZooKeeper's protocol",
         )
         .with_reason(reasons::VERSION_UNSUPPORTED)
@@ -95,25 +95,25 @@ fn closed(server: &str, has_tls: bool) -> BackendError {
         "closed the connection before there was a session: its ensemble has no quorum, it takes no more clients \
          (maxClientCnxns), or it {about_tls}"
     );
-    failed(server, Category::Unavailable, &what)
+    failed(server, ErrorCategory::Unavailable, &what)
 }
 
 fn untrusted(server: &str, error: &std::io::Error) -> BackendError {
     if let Some(reason) = tls_reason_in(error) {
         let what = format!("{} ({reason})", tls_explanation(reason));
-        return failed(server, Category::Tls, &what);
+        return failed(server, ErrorCategory::Tls, &what);
     }
     // A server without TLS closes the connection when it receives a handshake, and so does a proxy whose server is down.
     let what = format!(
         "closed the connection: it cannot serve now, or it {} (not_tls)",
         tls_explanation("not_tls")
     );
-    failed(server, Category::Unavailable, &what)
+    failed(server, ErrorCategory::Unavailable, &what)
 }
 
-pub(super) fn failed(server: &str, category: Category, what: &str) -> BackendError {
+pub(super) fn failed(server: &str, category: ErrorCategory, what: &str) -> BackendError {
     let message = format!("the ZooKeeper server {server} {what}");
-    BackendError::refused(category, message)
+    BackendError::not_applied(category, message)
 }
 
 /// Takes the first packet off, if it is complete.

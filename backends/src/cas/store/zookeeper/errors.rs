@@ -3,7 +3,7 @@
 use pawl_crds::conditions::reasons;
 use pawl_lock::{
     BackendError,
-    backend::{Category, Outcome},
+    backend::{CallOutcome, ErrorCategory},
 };
 
 /// An error code of ZooKeeper (`KeeperException.Code`).
@@ -37,10 +37,10 @@ impl Code {
 
     /// The failure that callers see.
     pub(super) fn failure(self, server: &str, path: &str) -> BackendError {
-        let new = |category, what: String| BackendError::refused(category, what);
+        let new = |category, what: String| BackendError::not_applied(category, what);
         match self {
             Self::NO_AUTH => new(
-                Category::Config,
+                ErrorCategory::Config,
                 format!(
                     "the ZooKeeper server {server} denies access to {path}: its ACL belongs to a different user, or the \
                      password is wrong"
@@ -48,24 +48,24 @@ impl Code {
             )
             .with_reason(reasons::AUTH_FAILED),
             Self::AUTH_FAILED | Self::INVALID_ACL => new(
-                Category::Config,
+                ErrorCategory::Config,
                 format!("the ZooKeeper server {server} does not accept the login"),
             )
             .with_reason(reasons::AUTH_FAILED),
             Self::SESSION_EXPIRED | Self::SESSION_MOVED => new(
-                Category::Connection,
+                ErrorCategory::Connection,
                 format!("the session at the ZooKeeper server {server} has expired"),
             ),
             Self::QUOTA_EXCEEDED => new(
-                Category::Full,
+                ErrorCategory::Full,
                 format!("the ZooKeeper server {server} has a quota that is used up at {path}"),
             ),
             Self::THROTTLED => new(
-                Category::Unavailable,
+                ErrorCategory::Unavailable,
                 format!("the ZooKeeper server {server} has too many requests"),
             ),
             Self(code) => BackendError::new(
-                Category::Protocol, Outcome::Unknown,
+                ErrorCategory::Protocol, CallOutcome::Unknown,
                 format!("the ZooKeeper server {server} answered with error {code} at {path}"),
             ),
         }
@@ -75,5 +75,5 @@ impl Code {
 /// The error of a connection that broke or fell silent before the answer arrived.
 pub(super) fn broken(server: &str) -> BackendError {
     let message = format!("the connection to the ZooKeeper server {server} broke");
-    BackendError::new(Category::Connection, Outcome::Unknown, message)
+    BackendError::new(ErrorCategory::Connection, CallOutcome::Unknown, message)
 }

@@ -9,8 +9,8 @@ use pawl_crds::conditions::reasons;
 use pawl_kit::secrets::Fingerprint;
 use pawl_lock::{
     BackendError,
-    backend::{Category, Outcome},
-    record::{Floor, Form as _, Version},
+    backend::{CallOutcome, ErrorCategory},
+    record::{FloorRecord, RecordCodec as _, RecordVersion},
 };
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
@@ -25,9 +25,9 @@ use super::{
 use crate::{
     cas::{
         server_clock::{ServerClock, ServerTime},
-        store::Stored,
+        store::StoredRecord,
     },
-    connection::{link, link::Dial},
+    connection::{manager, manager::Dialer},
 };
 
 /// How many nodes the records of a scope are spread over, because the list of a node's children must fit into one packet.
@@ -55,7 +55,7 @@ pub(super) struct Root {
     pub(super) floor: u64,
 }
 
-impl Dial for Ensemble {
+impl Dialer for Ensemble {
     type Connection = Session;
 
     fn members(&self) -> usize {
@@ -67,9 +67,9 @@ impl Dial for Ensemble {
     }
 
     async fn dial(&self, member: usize, left: &CancellationToken) -> Result<Session, BackendError> {
-        let limit = link::step(self.members());
+        let limit = manager::step(self.members());
         let server = &self.config.servers[member];
-        let silent = |_| dial::failed(server, Category::Timeout, "does not answer");
+        let silent = |_| dial::failed(server, ErrorCategory::Timeout, "does not answer");
         // A new session is a write of the ensemble. So this server has all that the process has written before.
         let connection = timeout(limit, Connection::open(server, &self.config, left)).await;
         let session = Session {
@@ -82,7 +82,7 @@ impl Dial for Ensemble {
             self.measure_clock(&session).await
         };
         let greeted = timeout(limit, greeting).await.map_err(silent)?;
-        greeted.map_err(|error| error.with_outcome(Outcome::NotApplied))?;
+        greeted.map_err(|error| error.with_outcome(CallOutcome::NotApplied))?;
         Ok(session)
     }
 }
@@ -122,7 +122,7 @@ impl Ensemble {
             let shards = (0..SHARDS).map(|shard| format!("{root}/{shard:x}"));
             let create = |path: String| Op::Create {
                 data: if path == *root {
-                    Floor::at(0).value()
+                    FloorRecord::at(0).encode()
                 } else {
                     Vec::new()
                 },
@@ -156,11 +156,14 @@ impl Session {
     ) -> Result<Root, BackendError> {
         let Some((data, version)) = self.data(path, reply)? else {
             let message = format!("the node {path} was deleted, and is created anew");
-            return Err(BackendError::refused(Category::Unavailable, message));
+            return Err(BackendError::not_applied(
+                ErrorCategory::Unavailable,
+                message,
+            ));
         };
-        let floor = Floor::parse(&data).map_err(|why| {
+        let floor = FloorRecord::parse(&data).map_err(|why| {
             let message = format!("the node {path} cannot be used: {why}; stop the programs that use it, then remove it: zkCli.sh deleteall {path}");
-            BackendError::refused(Category::Config, message).with_reason(reasons::VERSION_UNSUPPORTED)
+            BackendError::not_applied(ErrorCategory::Config, message).with_reason(reasons::VERSION_UNSUPPORTED)
         })?;
         let root = Root {
             version,
@@ -176,9 +179,9 @@ impl Session {
         root: Root,
         path: &str,
         reply: Option<Result<Reply, Code>>,
-    ) -> Result<Option<Stored>, BackendError> {
+    ) -> Result<Option<StoredRecord>, BackendError> {
         let data = self.data(path, reply)?;
-        Ok(data.map(|(value, node)| Stored::new(value, self.version(root, node))))
+        Ok(data.map(|(value, node)| StoredRecord::new(value, self.version(root, node))))
     }
 
     fn data(
@@ -196,12 +199,12 @@ impl Session {
     }
 
     /// The version of a record whose node has this version.
-    pub(super) fn version(&self, root: Root, node: i32) -> Version {
-        Version(format!("{:x}/{}/{node}", self.id, root.version).into())
+    pub(super) fn version(&self, root: Root, node: i32) -> RecordVersion {
+        RecordVersion(format!("{:x}/{}/{node}", self.id, root.version).into())
     }
 
     /// The version of the node; `None` if it was read on another connection, or before a deletion.
-    pub(super) fn node_version(&self, root: Root, version: &Version) -> Option<i32> {
+    pub(super) fn node_version(&self, root: Root, version: &RecordVersion) -> Option<i32> {
         let node = version.0.rsplit('/').next()?.parse().ok()?;
         // After 2^32 writes the version is -1, which would match every version.
         (node != -1 && self.version(root, node) == *version).then_some(node)

@@ -1,11 +1,11 @@
 //! The messages between a process and the simulated store.
 
-use pawl_lock::{BackendError, backend::Profile};
+use pawl_lock::{BackendError, backend::BackendProfile};
 use serde_json::Value;
 use tokio::sync::oneshot;
 
 use super::*;
-use crate::cas::store::{Page, Put, Store, Watcher};
+use crate::cas::store::{ConditionalWrite, RecordPage, Store, Watcher};
 
 /// The connection of a process to the store.
 pub(crate) struct Wire {
@@ -16,11 +16,11 @@ pub(crate) struct Wire {
 impl Wire {
     async fn send(
         &self,
-        name: &Name,
+        name: &RecordName,
         value: Option<Vec<u8>>,
-        version: Option<&Version>,
+        version: Option<&RecordVersion>,
         floor: u64,
-    ) -> Written {
+    ) -> WriteResult {
         self.process.thaw().await;
         let world = &self.world;
         let (answer, answered) = oneshot::channel();
@@ -59,17 +59,17 @@ impl Wire {
 }
 
 impl Store for Wire {
-    const PROFILE: Profile = Profile::ETCD;
+    const PROFILE: BackendProfile = BackendProfile::ETCD;
 
     fn pace(&self) -> Duration {
         *self.world.pace.lock()
     }
 
-    fn removal(&self, _: &Name) -> String {
+    fn removal(&self, _: &RecordName) -> String {
         String::new()
     }
 
-    async fn read(&self, name: &Name) -> Result<Option<Stored>, BackendError> {
+    async fn read(&self, name: &RecordName) -> Result<Option<StoredRecord>, BackendError> {
         self.process.thaw().await;
         let world = &self.world;
         sleep(world.delay()).await;
@@ -82,11 +82,13 @@ impl Store for Wire {
         if let Some(stored) = &mut stored {
             match world.flaw {
                 Flaw::CountsFromBefore => stored.age = millis(400),
-                Flaw::StopsEarly if matches!(name, Name::Heartbeat(_)) => stored.age = millis(900),
+                Flaw::StopsEarly if matches!(name, RecordName::Heartbeat(_)) => {
+                    stored.age = millis(900)
+                }
                 Flaw::TrustsWallClocks => {
                     let json: Value = serde_json::from_slice(&stored.value).unwrap();
                     let written = json["writtenMs"].as_i64().unwrap_or_default();
-                    let age = u64::try_from(self.wall() - written).unwrap_or_default();
+                    let age = u64::try_from(self.wall_clock_ms() - written).unwrap_or_default();
                     stored.age = millis(age);
                 }
                 _ => {}
@@ -95,7 +97,7 @@ impl Store for Wire {
         Ok(stored)
     }
 
-    async fn write(&self, put: Put<'_>) -> Result<Written, BackendError> {
+    async fn write(&self, put: ConditionalWrite<'_>) -> Result<WriteResult, BackendError> {
         let mut value = put.value;
         // The first process has the newer version.
         if self.process.number == 0 && put.lock.is_some() && !value.ends_with(NEWER) {
@@ -115,7 +117,7 @@ impl Store for Wire {
         Ok(self.world.state.lock().floor)
     }
 
-    fn wall(&self) -> i64 {
+    fn wall_clock_ms(&self) -> i64 {
         let passed = i64::try_from(self.process.start.elapsed().as_millis()).unwrap();
         1_700_000_000_000 + passed + *self.process.skew.lock()
     }
@@ -134,7 +136,7 @@ impl Store for Wire {
             let stored = self.world.get(&name);
             let old = earlier.insert(name.clone(), stored.clone());
             let old = old.filter(|_| self.world.is_faulty() && chance(5));
-            watcher.changed(&name, old.unwrap_or(stored), self.wall());
+            watcher.changed(&name, old.unwrap_or(stored), self.wall_clock_ms());
         }
     }
 
@@ -147,19 +149,23 @@ impl Store for Wire {
         }
     }
 
-    async fn list(&self, _: Option<String>) -> Result<Page, BackendError> {
-        let names: Vec<Name> = self.world.state.lock().records.keys().cloned().collect();
+    async fn list(&self, _: Option<String>) -> Result<RecordPage, BackendError> {
+        let names: Vec<RecordName> = self.world.state.lock().records.keys().cloned().collect();
         let records = names.into_iter().filter_map(|name| {
             let stored = self.world.get(&name)?;
             Some((name, stored))
         });
-        Ok(Page {
+        Ok(RecordPage {
             records: records.collect(),
             next: None,
         })
     }
 
-    async fn delete(&self, records: Vec<(Name, Version)>, floor: u64) -> Result<(), BackendError> {
+    async fn delete(
+        &self,
+        records: Vec<(RecordName, RecordVersion)>,
+        floor: u64,
+    ) -> Result<(), BackendError> {
         if self.world.flaw != Flaw::ForgetsFloor {
             let mut state = self.world.state.lock();
             state.floor = state.floor.max(floor);

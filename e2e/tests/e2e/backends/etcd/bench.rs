@@ -14,10 +14,10 @@ use pawl_kit::{clock::Clock, secrets::Secret};
 use pawl_lock::{
     Backend, BackendError, HoldId, Key, Owner, Ttl,
     backend::{
-        AbandonRequest, Acquired, Attempt, BackendEvent, Events, Granted, Place, ReleaseRequest,
-        RenewRequest, Renewed,
+        AbandonRequest, AcquireRequest, AcquireResponse, BackendEvent, EventHandler, HoldGrant,
+        QueueEntry, ReleaseRequest, RenewRequest, RenewResponse,
     },
-    lease::{Mode, Order},
+    lease::{LockMode, QueueOrder},
 };
 use tokio::{
     task::JoinSet,
@@ -36,7 +36,7 @@ pub(crate) struct Sidecar {
 #[derive(Default)]
 struct Recorder(Mutex<Vec<BackendEvent>>);
 
-impl Events for Recorder {
+impl EventHandler for Recorder {
     fn notify(&self, event: BackendEvent) {
         self.0.lock().unwrap().push(event);
     }
@@ -61,14 +61,14 @@ pub(crate) fn login(username: &str, password: &str) -> Login {
     }
 }
 
-pub(crate) fn attempt(ttl: u64) -> Attempt {
-    Attempt {
+pub(crate) fn attempt(ttl: u64) -> AcquireRequest {
+    AcquireRequest {
         key: Key::try_new("key/a").unwrap(),
         hold: HoldId::from_bits(rand::random()),
-        mode: Mode::Exclusive,
+        mode: LockMode::Exclusive,
         ttl: Ttl::try_new(Duration::from_secs(ttl)).unwrap(),
-        order: Order::Fifo,
-        place: None,
+        order: QueueOrder::Fifo,
+        queue_entry: None,
         lock_delay: Duration::ZERO,
         may_idle: false,
         owner: Owner::try_new("somebody").unwrap(),
@@ -76,26 +76,26 @@ pub(crate) fn attempt(ttl: u64) -> Attempt {
 }
 
 /// An attempt with a place in the queue.
-pub(crate) fn waiting(ttl: u64) -> Attempt {
-    Attempt {
-        place: Some(Place {
+pub(crate) fn waiting(ttl: u64) -> AcquireRequest {
+    AcquireRequest {
+        queue_entry: Some(QueueEntry {
             age: Duration::ZERO,
-            keep: Duration::from_secs(3),
-            request: 0,
+            ttl: Duration::from_secs(3),
+            sequence: 0,
         }),
         ..attempt(ttl)
     }
 }
 
 /// The same for another key.
-pub(crate) fn on_key(name: &str, request: Attempt) -> Attempt {
+pub(crate) fn on_key(name: &str, request: AcquireRequest) -> AcquireRequest {
     let key = Key::try_new(name).unwrap();
-    Attempt { key, ..request }
+    AcquireRequest { key, ..request }
 }
 
-pub(crate) fn release(of: &Attempt, granted: Granted) -> ReleaseRequest {
+pub(crate) fn release(of: &AcquireRequest, granted: HoldGrant) -> ReleaseRequest {
     ReleaseRequest {
-        rest: Duration::ZERO,
+        remaining_min_hold: Duration::ZERO,
         key: of.key.clone(),
         hold: of.hold,
         mode: of.mode,
@@ -104,7 +104,7 @@ pub(crate) fn release(of: &Attempt, granted: Granted) -> ReleaseRequest {
     }
 }
 
-pub(crate) fn abandonment(of: &Attempt) -> AbandonRequest {
+pub(crate) fn abandonment(of: &AcquireRequest) -> AbandonRequest {
     AbandonRequest {
         key: of.key.clone(),
         hold: of.hold,
@@ -125,7 +125,7 @@ impl Sidecar {
     pub(crate) fn of(backend: Arc<dyn Backend>) -> Self {
         let events = Arc::new(Recorder::default());
         let mut run = JoinSet::new();
-        run.spawn(Arc::clone(&backend).run(Arc::clone(&events) as Arc<dyn Events>));
+        run.spawn(Arc::clone(&backend).run(Arc::clone(&events) as Arc<dyn EventHandler>));
         Self {
             backend,
             events,
@@ -133,24 +133,27 @@ impl Sidecar {
         }
     }
 
-    pub(crate) async fn ask(&self, request: &Attempt) -> Result<Acquired, BackendError> {
+    pub(crate) async fn ask(
+        &self,
+        request: &AcquireRequest,
+    ) -> Result<AcquireResponse, BackendError> {
         let asked = timeout(PATIENCE, Backend::acquire(&*self.backend, request)).await;
         asked.expect("acquire is answered")
     }
 
-    pub(crate) async fn take(&self, request: &Attempt) -> Granted {
+    pub(crate) async fn take(&self, request: &AcquireRequest) -> HoldGrant {
         match self.ask(request).await {
-            Ok(Acquired::Granted(granted)) => granted,
+            Ok(AcquireResponse::Granted(granted)) => granted,
             other => panic!("not granted: {other:?}"),
         }
     }
 
-    pub(crate) async fn refused(&self, request: &Attempt) {
+    pub(crate) async fn refused(&self, request: &AcquireRequest) {
         let asked = self.ask(request).await;
-        assert!(matches!(asked, Ok(Acquired::Busy(_))), "{asked:?}");
+        assert!(matches!(asked, Ok(AcquireResponse::Busy(_))), "{asked:?}");
     }
 
-    pub(crate) async fn fails(&self, request: &Attempt) -> BackendError {
+    pub(crate) async fn fails(&self, request: &AcquireRequest) -> BackendError {
         match self.ask(request).await {
             Err(error) => error,
             Ok(acquired) => panic!("it does not fail: {acquired:?}"),
@@ -158,11 +161,11 @@ impl Sidecar {
     }
 
     /// Asks until it is granted, over errors.
-    pub(crate) async fn take_in_the_end(&self, request: &Attempt) -> Granted {
+    pub(crate) async fn take_in_the_end(&self, request: &AcquireRequest) -> HoldGrant {
         let start = Instant::now();
         loop {
             let asked = timeout(Duration::from_secs(1), self.ask(request)).await;
-            if let Ok(Ok(Acquired::Granted(granted))) = asked {
+            if let Ok(Ok(AcquireResponse::Granted(granted))) = asked {
                 return granted;
             }
             assert!(start.elapsed() < PATIENCE, "still: {asked:?}");
@@ -172,11 +175,11 @@ impl Sidecar {
 
     pub(crate) async fn renew(
         &self,
-        of: &Attempt,
-        granted: Granted,
-    ) -> Result<Renewed, BackendError> {
+        of: &AcquireRequest,
+        granted: HoldGrant,
+    ) -> Result<RenewResponse, BackendError> {
         let request = RenewRequest {
-            is_token_wanted: false,
+            needs_new_token: false,
             is_confirming: false,
             key: of.key.clone(),
             hold: of.hold,
@@ -189,7 +192,7 @@ impl Sidecar {
         renewed.expect("renew is answered")
     }
 
-    pub(crate) async fn let_go(&self, of: &Attempt, granted: Granted) {
+    pub(crate) async fn let_go(&self, of: &AcquireRequest, granted: HoldGrant) {
         let released = Backend::release(&*self.backend, &release(of, granted)).await;
         assert!(released.unwrap().was_owner);
     }
@@ -206,7 +209,7 @@ impl Sidecar {
 
     /// Waits for the turn of a waiter.
     pub(crate) async fn hears_turn(&self) {
-        self.hears(|event| matches!(event, BackendEvent::Turn { .. }))
+        self.hears(|event| matches!(event, BackendEvent::MayBeFree { .. }))
             .await;
     }
 

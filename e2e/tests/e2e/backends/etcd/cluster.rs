@@ -6,7 +6,7 @@ use pawl_e2e::{
     server::etcd::{EtcdServer, cluster::EtcdCluster},
     stalls::Stalls,
 };
-use pawl_lock::backend::Renewed;
+use pawl_lock::backend::RenewResponse;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::bench::{PATIENCE, Sidecar, attempt, config};
@@ -41,8 +41,8 @@ async fn another_member_serves_within_seconds_and_holds_live() {
             let (start, stalls) = (Instant::now(), Stalls::from_now());
             loop {
                 match timeout(Duration::from_secs(2), a.renew(&hold, granted)).await {
-                    Ok(Ok(Renewed::Extended { .. })) => break,
-                    Ok(Ok(Renewed::NotOwner)) => panic!("the hold is gone"),
+                    Ok(Ok(RenewResponse::Extended { .. })) => break,
+                    Ok(Ok(RenewResponse::NotOwner)) => panic!("the hold is gone"),
                     other => assert!(start.elapsed() < PATIENCE, "still: {other:?}"),
                 }
                 sleep(Duration::from_millis(50)).await;

@@ -5,8 +5,8 @@ use std::time::Duration;
 use futures::future::join_all;
 use pawl_e2e::server::etcd::EtcdServer;
 use pawl_lock::{
-    backend::{BackendEvent, Renewed},
-    profile::Profile,
+    backend::{BackendEvent, RenewResponse},
+    profile::BackendProfile,
 };
 use tokio::time::sleep;
 
@@ -42,7 +42,7 @@ async fn a_cold_cycle_is_two_calls() {
     // A cycle that takes longer than 20 ms begins a watch, which may read the record.
     assert_eq!(
         counted / CYCLES,
-        Profile::ETCD.round_trips,
+        BackendProfile::ETCD.round_trips,
         "{counted} calls"
     );
 }
@@ -67,7 +67,10 @@ async fn renewals_of_many_holds_are_few_calls() {
         let renewals = holds.iter().map(|(hold, granted)| a.renew(hold, *granted));
         for renewed in join_all(renewals).await {
             let renewed = renewed.unwrap();
-            assert!(matches!(renewed, Renewed::Extended { .. }), "{renewed:?}");
+            assert!(
+                matches!(renewed, RenewResponse::Extended { .. }),
+                "{renewed:?}"
+            );
         }
     }
     let counted = calls(&server).await - before;

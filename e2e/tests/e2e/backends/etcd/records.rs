@@ -10,7 +10,7 @@ use pawl_e2e::server::{
 };
 use pawl_lock::{
     Backend, Key,
-    backend::{Abandoned, Acquired, Attempt, Category, Renewed},
+    backend::{AbandonResponse, AcquireRequest, AcquireResponse, ErrorCategory, RenewResponse},
 };
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep, timeout};
@@ -47,7 +47,7 @@ async fn a_grant_whose_answer_was_lost_is_abandoned() {
     b.refused(&attempt(30)).await;
     proxy.set(Fault::None);
     let abandoned = Backend::abandon(&*a.backend, &abandonment(&lost)).await;
-    assert_eq!(abandoned.unwrap(), Abandoned::Settled);
+    assert_eq!(abandoned.unwrap(), AbandonResponse::Settled);
     b.take(&attempt(30)).await;
 }
 
@@ -58,7 +58,7 @@ async fn a_forgotten_attempt_ends_and_a_live_hold_does_not() {
     let proxy = Proxy::start(server.port()).await;
     let a = Sidecar::at(format!("http://127.0.0.1:{}", proxy.port()));
     let b = Sidecar::at(server.url());
-    let kept = Attempt {
+    let kept = AcquireRequest {
         key: Key::try_new("kept").unwrap(),
         ..attempt(2)
     };
@@ -71,14 +71,17 @@ async fn a_forgotten_attempt_ends_and_a_live_hold_does_not() {
     let start = Instant::now();
     loop {
         let renewed = a.renew(&kept, granted).await.unwrap();
-        assert!(matches!(renewed, Renewed::Extended { .. }), "{renewed:?}");
-        if matches!(b.ask(&attempt(2)).await, Ok(Acquired::Granted(_))) {
+        assert!(
+            matches!(renewed, RenewResponse::Extended { .. }),
+            "{renewed:?}"
+        );
+        if matches!(b.ask(&attempt(2)).await, Ok(AcquireResponse::Granted(_))) {
             break;
         }
         assert!(start.elapsed() < PATIENCE * 2, "the key is never free");
         sleep(Duration::from_millis(300)).await;
     }
-    let other = Attempt {
+    let other = AcquireRequest {
         hold: attempt(2).hold,
         ..kept
     };
@@ -115,7 +118,7 @@ async fn records_are_readable_and_kept() {
         put(&server, value.as_bytes()).await;
         for sidecar in [&a, &b] {
             let error = sidecar.fails(&attempt(60)).await;
-            assert_eq!(error.category(), Category::Config);
+            assert_eq!(error.category(), ErrorCategory::Config);
             assert!(error.to_string().contains(expected), "{error}");
         }
     }
@@ -130,12 +133,12 @@ async fn a_deleted_record_is_noticed_within_a_ttl() {
     let granted = a.take(&hold).await;
     assert!(matches!(
         a.renew(&hold, granted).await,
-        Ok(Renewed::Extended { .. })
+        Ok(RenewResponse::Extended { .. })
     ));
     let key = json!({"key": BASE64_STANDARD.encode(RECORD)});
     server.call("kv/deleterange", &key).await;
     let start = Instant::now();
-    while a.renew(&hold, granted).await.unwrap() != Renewed::NotOwner {
+    while a.renew(&hold, granted).await.unwrap() != RenewResponse::NotOwner {
         assert!(start.elapsed() < Duration::from_secs(3), "it is still held");
         sleep(Duration::from_millis(200)).await;
     }

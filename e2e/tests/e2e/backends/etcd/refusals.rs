@@ -11,7 +11,7 @@ use pawl_e2e::server::{
     proxy::Proxy,
     redis::RedisServer,
 };
-use pawl_lock::backend::{Category, Outcome};
+use pawl_lock::backend::{CallOutcome, ErrorCategory};
 use serde_json::json;
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
@@ -39,8 +39,8 @@ async fn a_server_that_is_not_etcd_is_named() {
     // Redis closes the connection without an answer, as a proxy does whose server is down. The pauses are random, so
     // only their sum has a bound: without them there would be hundreds of connections.
     for (port, reason, category, most) in [
-        (port, Some("VersionUnsupported"), Category::Config, 2),
-        (redis.port(), None, Category::Unavailable, 20),
+        (port, Some("VersionUnsupported"), ErrorCategory::Config, 2),
+        (redis.port(), None, ErrorCategory::Unavailable, 20),
     ] {
         let proxy = Proxy::start(port).await;
         let url = format!("http://127.0.0.1:{}", proxy.port());
@@ -50,7 +50,7 @@ async fn a_server_that_is_not_etcd_is_named() {
             let error = sidecar.fails(&attempt(10)).await;
             assert_eq!(
                 (error.reason(), error.category(), error.outcome()),
-                (reason, category, Outcome::NotApplied),
+                (reason, category, CallOutcome::NotApplied),
                 "{error}"
             );
             let address = format!("127.0.0.1:{}", proxy.port());
@@ -64,7 +64,7 @@ async fn a_server_that_is_not_etcd_is_named() {
     let error = closed.fails(&attempt(10)).await;
     assert_eq!(
         (error.category(), error.outcome()),
-        (Category::Connection, Outcome::NotApplied)
+        (ErrorCategory::Connection, CallOutcome::NotApplied)
     );
 }
 
@@ -117,7 +117,7 @@ async fn a_wrong_login_is_refused_with_its_reason() {
         (Some(login("other", "o")), "refuses the user"),
     ] {
         let error = with(wrong).fails(&attempt(10)).await;
-        assert_eq!(error.category(), Category::Config, "{error}");
+        assert_eq!(error.category(), ErrorCategory::Config, "{error}");
         assert!(error.to_string().contains(text), "{error}");
     }
     let app = with(Some(login("app", "a")));

@@ -6,7 +6,7 @@ use base64::{Engine as _, prelude::BASE64_STANDARD};
 use pawl_e2e::server::etcd::EtcdServer;
 use pawl_lock::{
     Deadline,
-    backend::{Acquired, Category, Finding, Outcome, Renewed},
+    backend::{AcquireResponse, CallOutcome, ErrorCategory, Finding, RenewResponse},
 };
 use serde_json::json;
 use tokio::time::{Instant, sleep, timeout};
@@ -31,7 +31,10 @@ async fn a_server_that_stood_still_for_longer_than_the_ttl_makes_no_second_holde
     let next = b.take_in_the_end(&attempt(3)).await;
     assert!(Instant::now() >= believed);
     assert!(next.token > granted.token);
-    assert_eq!(a.renew(&hold, granted).await.unwrap(), Renewed::NotOwner);
+    assert_eq!(
+        a.renew(&hold, granted).await.unwrap(),
+        RenewResponse::NotOwner
+    );
 }
 
 /// Killed and started again, the server has the holds and the tokens.
@@ -45,8 +48,8 @@ async fn a_crash_of_the_server_costs_no_hold() {
     let start = Instant::now();
     loop {
         match timeout(Duration::from_secs(2), a.renew(&hold, granted)).await {
-            Ok(Ok(Renewed::Extended { .. })) => break,
-            Ok(Ok(Renewed::NotOwner)) => panic!("the hold is gone"),
+            Ok(Ok(RenewResponse::Extended { .. })) => break,
+            Ok(Ok(RenewResponse::NotOwner)) => panic!("the hold is gone"),
             other => assert!(start.elapsed() < PATIENCE, "still: {other:?}"),
         }
         sleep(Duration::from_millis(50)).await;
@@ -78,7 +81,7 @@ async fn a_replaced_cluster_grants_nothing_for_the_longest_ttl() {
         }
         sleep(Duration::from_millis(20)).await;
     };
-    assert_eq!(error.category(), Category::Unavailable);
+    assert_eq!(error.category(), ErrorCategory::Unavailable);
     let noticed = Instant::now();
     // A sidecar that did not know the earlier cluster learns of it from the first one.
     let fresh = Sidecar::new(config);
@@ -123,7 +126,7 @@ async fn a_revision_from_before_a_restore_is_not_written_on() {
             }
             sleep(Duration::from_millis(20)).await;
         };
-        assert!(matches!(acquired, Acquired::Busy(_)), "{acquired:?}");
+        assert!(matches!(acquired, AcquireResponse::Busy(_)), "{acquired:?}");
     }
 }
 
@@ -148,15 +151,15 @@ async fn a_cluster_without_space_changes_no_record() {
     let is_full = |finding: &Finding| finding.reason == "BackendFull" && finding.is_fatal;
     assert!(findings.iter().any(is_full), "{findings:?}");
     let error = a.renew(&hold, granted).await.unwrap_err();
-    assert_eq!(error.category(), Category::Full, "{error}");
-    let other = pawl_lock::backend::Attempt {
+    assert_eq!(error.category(), ErrorCategory::Full, "{error}");
+    let other = pawl_lock::backend::AcquireRequest {
         key: pawl_lock::Key::try_new("other").unwrap(),
         ..attempt(60)
     };
     let error = a.fails(&other).await;
     assert_eq!(
         (error.category(), error.outcome()),
-        (Category::Full, Outcome::NotApplied)
+        (ErrorCategory::Full, CallOutcome::NotApplied)
     );
     a.backend
         .release(&super::bench::release(&hold, granted))

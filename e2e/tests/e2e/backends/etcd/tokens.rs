@@ -7,7 +7,7 @@ use pawl_backends::etcd::EtcdConfig;
 use pawl_e2e::server::etcd::EtcdServer;
 use pawl_lock::{
     Key,
-    backend::{Attempt, BackendEvent, Category, Renewed},
+    backend::{AcquireRequest, BackendEvent, ErrorCategory, RenewResponse},
 };
 use tempfile::TempDir;
 use tokio::time::{Instant, sleep};
@@ -45,7 +45,10 @@ async fn a_token_expires(server: &EtcdServer) {
         let (renewed, others) = tokio::join!(a.renew(&hold, granted), join_all(renewals));
         for renewed in others.into_iter().chain([renewed]) {
             let renewed = renewed.unwrap();
-            assert!(matches!(renewed, Renewed::Extended { .. }), "{renewed:?}");
+            assert!(
+                matches!(renewed, RenewResponse::Extended { .. }),
+                "{renewed:?}"
+            );
         }
         b.refused(&next).await;
     }
@@ -97,7 +100,7 @@ async fn calls_that_find_an_old_token_share_a_login() {
     });
     let mut holds = Vec::new();
     for number in 0..HOLDS {
-        let hold = Attempt {
+        let hold = AcquireRequest {
             key: Key::try_new(&format!("held/{number}")).unwrap(),
             ..attempt(60)
         };
@@ -110,7 +113,10 @@ async fn calls_that_find_an_old_token_share_a_login() {
     let renewals = holds.iter().map(|(hold, granted)| a.renew(hold, *granted));
     for renewed in join_all(renewals).await {
         let renewed = renewed.unwrap();
-        assert!(matches!(renewed, Renewed::Extended { .. }), "{renewed:?}");
+        assert!(
+            matches!(renewed, RenewResponse::Extended { .. }),
+            "{renewed:?}"
+        );
     }
     // The watch and the keepalives of leases may log in too.
     let more = logins(&server).await - before;
@@ -130,7 +136,7 @@ async fn a_wrong_password_is_tried_seldom() {
     let start = Instant::now();
     while start.elapsed() < AGE {
         let error = a.fails(&attempt(30)).await;
-        assert_eq!(error.category(), Category::Config, "{error}");
+        assert_eq!(error.category(), ErrorCategory::Config, "{error}");
         sleep(Duration::from_millis(20)).await;
     }
     let tried = logins(&server).await - before;

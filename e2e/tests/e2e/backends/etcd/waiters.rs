@@ -13,7 +13,7 @@ use pawl_e2e::{
 };
 use pawl_lock::{
     Deadline,
-    backend::{BackendEvent, Renewed},
+    backend::{BackendEvent, RenewResponse},
 };
 use serde_json::json;
 use tokio::time::{Instant, sleep, timeout};
@@ -79,7 +79,10 @@ async fn a_compaction_while_the_watch_is_cut_costs_no_wake_up_and_no_hold() {
     b.hears(|event| *event == BackendEvent::Resync).await;
     b.take(&next).await;
     let renewed = b.renew(&kept, kept_grant).await.unwrap();
-    assert!(matches!(renewed, Renewed::Extended { .. }), "{renewed:?}");
+    assert!(
+        matches!(renewed, RenewResponse::Extended { .. }),
+        "{renewed:?}"
+    );
     a.refused(&on_key("kept", attempt(20))).await;
 }
 
@@ -119,7 +122,10 @@ async fn a_compaction_of_what_the_watch_has_not_read_costs_no_wake_up_and_no_hol
     b.hears(|event| *event == BackendEvent::Resync).await;
     b.take(&next).await;
     let renewed = b.renew(&kept, kept_grant).await.unwrap();
-    assert!(matches!(renewed, Renewed::Extended { .. }), "{renewed:?}");
+    assert!(
+        matches!(renewed, RenewResponse::Extended { .. }),
+        "{renewed:?}"
+    );
 }
 
 /// Writes a record that is watched until the server cannot send all of it. False if that does not happen within `limit`.
@@ -164,7 +170,7 @@ async fn waiters_are_served_after_the_leader_died() {
     let start = Instant::now();
     while !matches!(
         timeout(Duration::from_secs(2), a.renew(&hold, granted)).await,
-        Ok(Ok(Renewed::Extended { .. }))
+        Ok(Ok(RenewResponse::Extended { .. }))
     ) {
         assert!(start.elapsed() < PATIENCE, "no other member serves");
     }

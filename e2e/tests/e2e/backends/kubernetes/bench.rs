@@ -18,10 +18,10 @@ use pawl_e2e::server::kubernetes::{Access, Account, Front, KubernetesServer};
 use pawl_lock::{
     BackendToken, HoldId, Key, Namespace, Owner, PolicyName, Ttl,
     backend::{
-        Acquired, Attempt, Backend, BackendEvent, Busy, Events, ReleaseRequest, RenewRequest,
-        Renewed,
+        AcquireRequest, AcquireResponse, Backend, BackendEvent, BusyInfo, EventHandler,
+        ReleaseRequest, RenewRequest, RenewResponse,
     },
-    lease::{Mode, Order},
+    lease::{LockMode, QueueOrder},
 };
 use serde_json::Value;
 use tokio::{sync::mpsc, task::JoinSet, time::Instant};
@@ -55,7 +55,7 @@ pub(crate) struct Sidecar {
 
 struct EventSender(mpsc::UnboundedSender<BackendEvent>);
 
-impl Events for EventSender {
+impl EventHandler for EventSender {
     fn notify(&self, event: BackendEvent) {
         let _ = self.0.send(event);
     }
@@ -151,38 +151,42 @@ impl Sidecar {
         }
     }
 
-    pub(crate) async fn take(&self, request: &Attempt) -> BackendToken {
+    pub(crate) async fn take(&self, request: &AcquireRequest) -> BackendToken {
         match self.backend.acquire(request).await.unwrap() {
-            Acquired::Granted(granted) => granted.token,
-            Acquired::Busy(busy) => panic!("{busy:?}"),
+            AcquireResponse::Granted(granted) => granted.token,
+            AcquireResponse::Busy(busy) => panic!("{busy:?}"),
         }
     }
 
-    pub(crate) async fn refused(&self, request: &Attempt) -> Busy {
+    pub(crate) async fn refused(&self, request: &AcquireRequest) -> BusyInfo {
         match self.backend.acquire(request).await.unwrap() {
-            Acquired::Busy(busy) => busy,
-            Acquired::Granted(granted) => panic!("{granted:?}"),
+            AcquireResponse::Busy(busy) => busy,
+            AcquireResponse::Granted(granted) => panic!("{granted:?}"),
         }
     }
 
-    pub(crate) async fn take_in_the_end(&self, request: &Attempt) -> BackendToken {
+    pub(crate) async fn take_in_the_end(&self, request: &AcquireRequest) -> BackendToken {
         let start = Instant::now();
         loop {
             match self.backend.acquire(request).await {
-                Ok(Acquired::Granted(granted)) => return granted.token,
+                Ok(AcquireResponse::Granted(granted)) => return granted.token,
                 other => assert!(start.elapsed() < PATIENCE, "{other:?}"),
             }
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
     }
 
-    pub(crate) async fn renew(&self, request: &Attempt, token: BackendToken) -> Renewed {
+    pub(crate) async fn renew(
+        &self,
+        request: &AcquireRequest,
+        token: BackendToken,
+    ) -> RenewResponse {
         self.backend.renew(&renewal(request, token)).await.unwrap()
     }
 
-    pub(crate) async fn release(&self, request: &Attempt, token: BackendToken) -> bool {
+    pub(crate) async fn release(&self, request: &AcquireRequest, token: BackendToken) -> bool {
         let release = ReleaseRequest {
-            rest: Duration::ZERO,
+            remaining_min_hold: Duration::ZERO,
             key: request.key.clone(),
             hold: request.hold,
             mode: request.mode,
@@ -206,9 +210,9 @@ impl Sidecar {
     }
 }
 
-pub(crate) fn renewal(request: &Attempt, token: BackendToken) -> RenewRequest {
+pub(crate) fn renewal(request: &AcquireRequest, token: BackendToken) -> RenewRequest {
     RenewRequest {
-        is_token_wanted: false,
+        needs_new_token: false,
         is_confirming: false,
         key: request.key.clone(),
         hold: request.hold,
@@ -220,14 +224,14 @@ pub(crate) fn renewal(request: &Attempt, token: BackendToken) -> RenewRequest {
 }
 
 /// An exclusive attempt for a fixed key.
-pub(crate) fn attempt(ttl: Duration) -> Attempt {
-    Attempt {
+pub(crate) fn attempt(ttl: Duration) -> AcquireRequest {
+    AcquireRequest {
         key: Key::try_new("report/daily").unwrap(),
         hold: HoldId::from_bits(rand::random()),
-        mode: Mode::Exclusive,
+        mode: LockMode::Exclusive,
         ttl: Ttl::try_new(ttl).unwrap(),
-        order: Order::Fifo,
-        place: None,
+        order: QueueOrder::Fifo,
+        queue_entry: None,
         lock_delay: Duration::ZERO,
         may_idle: false,
         owner: Owner::try_new("worker-1").unwrap(),

@@ -13,7 +13,7 @@ use pawl_e2e::{
 };
 use pawl_lock::{
     Backend as _,
-    backend::{Acquired, Category, Outcome, Renewed},
+    backend::{AcquireResponse, CallOutcome, ErrorCategory, RenewResponse},
 };
 use serde_json::{Value, json};
 use tokio::time::{Instant, timeout};
@@ -213,16 +213,16 @@ async fn an_outcome_that_was_lost_is_read_back() {
     let token = a.take(&first).await;
     front.set(Some(late));
     let error = a.backend.renew(&renewal(&first, token)).await.unwrap_err();
-    assert_eq!(error.outcome(), Outcome::Unknown, "{error}");
+    assert_eq!(error.outcome(), CallOutcome::Unknown, "{error}");
     front.set(None);
     assert!(matches!(
         a.renew(&first, token).await,
-        Renewed::Extended { .. }
+        RenewResponse::Extended { .. }
     ));
     a.release(&first, token).await;
     front.set(Some(late));
     let error = a.backend.acquire(&hold).await.unwrap_err();
-    assert_eq!(error.outcome(), Outcome::Unknown, "{error}");
+    assert_eq!(error.outcome(), CallOutcome::Unknown, "{error}");
     front.set(None);
     let b = bench.sidecar();
     b.refused(&attempt(SHORT)).await;
@@ -248,7 +248,7 @@ async fn retry_after_is_honoured() {
     let error = a.backend.acquire(&attempt(SHORT)).await.unwrap_err();
     assert_eq!(
         (error.category(), error.outcome()),
-        (Category::Unavailable, Outcome::NotApplied)
+        (ErrorCategory::Unavailable, CallOutcome::NotApplied)
     );
     let asked = Instant::now();
     // The watch of the hold may have sent a request before this answer arrived.
@@ -267,12 +267,12 @@ async fn retry_after_is_honoured() {
     front.set(None);
     assert!(matches!(
         a.renew(&hold, token).await,
-        Renewed::Extended { .. }
+        RenewResponse::Extended { .. }
     ));
     let start = Instant::now();
     loop {
         match a.backend.acquire(&attempt(SHORT)).await {
-            Ok(acquired) => break assert!(matches!(acquired, Acquired::Busy(_))),
+            Ok(acquired) => break assert!(matches!(acquired, AcquireResponse::Busy(_))),
             Err(error) => assert!(start.elapsed() < PATIENCE, "{error}"),
         }
         tokio::time::sleep(Duration::from_millis(50)).await;

@@ -5,8 +5,8 @@ use std::{collections::BTreeMap, time::Duration};
 use pawl_e2e::{server::kubernetes::Front, sidecar::Sidecar as Process};
 use pawl_lock::{
     Key,
-    backend::{Attempt, Renewed},
-    profile::Profile,
+    backend::{AcquireRequest, RenewResponse},
+    profile::BackendProfile,
 };
 use tokio::time::sleep;
 
@@ -111,7 +111,7 @@ async fn a_cycle_is_two_requests() {
     let counts = front.counts();
     let requests = sum(&counts, &["GET", "PUT", "POST"]) as usize;
     // The checks of the sidecar may run meanwhile.
-    let expected = CYCLES * Profile::KUBERNETES.round_trips;
+    let expected = CYCLES * BackendProfile::KUBERNETES.round_trips;
     assert!(
         (expected..expected + 10).contains(&requests),
         "{counts:?} for {CYCLES} cycles"
@@ -126,7 +126,7 @@ async fn many_holds_cost_few_requests() {
     let a = bench.sidecar_behind(&front);
     let ttl = Duration::from_secs(15);
     let take = async |number: u32| {
-        let hold = Attempt {
+        let hold = AcquireRequest {
             key: Key::try_new(&format!("key/{number}")).unwrap(),
             ..attempt(ttl)
         };
@@ -136,7 +136,10 @@ async fn many_holds_cost_few_requests() {
     for round in 0..5 {
         let renewals = holds.iter().map(|(token, hold)| a.renew(hold, *token));
         for renewed in futures::future::join_all(renewals).await {
-            assert!(matches!(renewed, Renewed::Extended { .. }), "{renewed:?}");
+            assert!(
+                matches!(renewed, RenewResponse::Extended { .. }),
+                "{renewed:?}"
+            );
         }
         if round == 0 {
             front.counts();

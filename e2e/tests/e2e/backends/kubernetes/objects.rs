@@ -4,7 +4,9 @@ use std::time::Duration;
 
 use pawl_lock::{
     Backend as _, FencingToken,
-    backend::{Attempt, BackendEvent, Category, Outcome, Place, Renewed},
+    backend::{
+        AcquireRequest, BackendEvent, CallOutcome, ErrorCategory, QueueEntry, RenewResponse,
+    },
 };
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
@@ -59,15 +61,15 @@ async fn deletion_ends_a_hold() {
     let hold = attempt(Duration::from_mins(1));
     let token = a.take(&hold).await;
     // The event shows that the watch has begun.
-    let place = Some(Place {
+    let place = Some(QueueEntry {
         age: Duration::ZERO,
-        keep: PATIENCE,
-        request: 0,
+        ttl: PATIENCE,
+        sequence: 0,
     });
     bench
         .sidecar()
-        .refused(&Attempt {
-            place,
+        .refused(&AcquireRequest {
+            queue_entry: place,
             ..attempt(SHORT)
         })
         .await;
@@ -76,7 +78,7 @@ async fn deletion_ends_a_hold() {
     bench.delete().await;
     a.wait_for(|event| matches!(event, BackendEvent::SessionLost { .. }))
         .await;
-    assert_eq!(a.renew(&hold, token).await, Renewed::NotOwner);
+    assert_eq!(a.renew(&hold, token).await, RenewResponse::NotOwner);
     let b = bench.sidecar();
     assert!(b.take(&attempt(SHORT)).await > token);
 }
@@ -105,7 +107,7 @@ async fn an_edited_object_is_an_error() {
             let seen = (error.category(), error.outcome());
             assert_eq!(
                 seen,
-                (Category::Config, Outcome::NotApplied),
+                (ErrorCategory::Config, CallOutcome::NotApplied),
                 "{name} {value}"
             );
             assert!(error.to_string().contains(name), "{error}");
@@ -149,7 +151,7 @@ async fn unused_objects_are_swept() {
     config.unused_after = Duration::from_secs(2);
     let a = Sidecar::new(config);
     let key = |name: &str| pawl_lock::Key::try_new(name).unwrap();
-    let of = |name| Attempt {
+    let of = |name| AcquireRequest {
         key: key(name),
         ..attempt(Duration::from_secs(6))
     };
@@ -191,7 +193,7 @@ async fn unused_objects_are_swept() {
         assert!(start.elapsed() < PATIENCE * 2, "it is never swept");
         assert!(matches!(
             a.renew(&held, holding).await,
-            Renewed::Extended { .. }
+            RenewResponse::Extended { .. }
         ));
         sleep(Duration::from_secs(1)).await;
     }

@@ -1,7 +1,7 @@
 //! Tests of the account's permissions, and of the errors when one is missing.
 
 use pawl_e2e::server::kubernetes::Access;
-use pawl_lock::{Backend as _, backend::Category};
+use pawl_lock::{Backend as _, backend::ErrorCategory};
 
 use crate::backends::kubernetes::bench::{Bench, SHORT, attempt, shared};
 
@@ -30,7 +30,7 @@ async fn a_missing_verb_is_named() {
         let bench = Bench::with(shared(), &without(verb)).await;
         let a = bench.sidecar();
         let error = a.backend.check().await.unwrap_err();
-        assert_eq!(error.category(), Category::Config, "{error}");
+        assert_eq!(error.category(), ErrorCategory::Config, "{error}");
         let expected = format!("may not {verb} leases.coordination.k8s.io in namespace team-");
         assert!(error.to_string().contains(&expected), "{error}");
         // The first call creates the object, the second one updates it.
@@ -38,7 +38,7 @@ async fn a_missing_verb_is_named() {
             Err(error) => error,
             Ok(_) => a.backend.abandon(&abandonment()).await.unwrap_err(),
         };
-        assert_eq!(error.category(), Category::Config, "{error}");
+        assert_eq!(error.category(), ErrorCategory::Config, "{error}");
         assert!(error.to_string().contains(&expected), "{error}");
     }
 }
@@ -92,7 +92,7 @@ async fn an_invalid_token_is_a_configuration_error() {
         a.backend.check().await.unwrap_err(),
         a.backend.acquire(&attempt(SHORT)).await.unwrap_err(),
     ] {
-        assert_eq!(error.category(), Category::Config, "{error}");
+        assert_eq!(error.category(), ErrorCategory::Config, "{error}");
         assert!(!format!("{error:?}").contains("secret-of"), "{error:?}");
     }
 }

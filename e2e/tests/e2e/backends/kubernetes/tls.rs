@@ -6,7 +6,7 @@ use pawl_backends::{Scope, kubernetes::Kubernetes};
 use pawl_e2e::server::certs::{Authority, Identity};
 use pawl_lock::{
     Backend as _, BackendError,
-    backend::{Category, Outcome},
+    backend::{CallOutcome, ErrorCategory},
 };
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject};
 use tokio::{
@@ -31,7 +31,7 @@ async fn refused(url: &str, trusted: &str) -> BackendError {
     let error = backend.check().await.unwrap_err();
     assert_eq!(
         (error.category(), error.outcome()),
-        (Category::Tls, Outcome::NotApplied),
+        (ErrorCategory::Tls, CallOutcome::NotApplied),
         "{error}"
     );
     error

@@ -14,7 +14,7 @@ use pawl_backends::postgres::{Postgres, PostgresMode};
 use pawl_e2e::server::postgres::{PostgresOptions, PostgresServer};
 use pawl_lock::{
     Backend,
-    backend::{Attempt, Category, Finding},
+    backend::{AcquireRequest, ErrorCategory, Finding},
 };
 use tokio::{
     io::copy_bidirectional,
@@ -53,7 +53,7 @@ async fn the_primary_alone_serves() {
             (config.ttl, config.max_ttl) = (ttl(TTL), ttl(TTL));
             Sidecar::with(config)
         };
-        let held = Attempt {
+        let held = AcquireRequest {
             ttl: ttl(TTL),
             ..attempt("k")
         };
@@ -102,7 +102,7 @@ async fn the_primary_alone_serves() {
             }
             sleep(Duration::from_millis(5)).await;
         };
-        assert_eq!(error.category(), Category::Unavailable, "{error}");
+        assert_eq!(error.category(), ErrorCategory::Unavailable, "{error}");
         assert_eq!(error.reason(), Some("ClusterSplit"), "{error}");
     }
 }
@@ -209,7 +209,7 @@ async fn servers_that_are_not_one_cluster_are_refused() {
     for (other, why) in [(&stranger, "different clusters"), (&copy, "accept writes")] {
         for mode in MODES {
             let config = at(&url_of(&[&server, other]), mode);
-            let error = fails(config, Category::Unsafe).await;
+            let error = fails(config, ErrorCategory::Unsafe).await;
             assert!(error.to_string().contains(why), "{error}");
             assert_eq!(error.reason(), Some("ClusterSplit"), "{error}");
         }

@@ -5,7 +5,7 @@ use std::{sync::Arc, thread, time::Duration};
 use futures::future::join_all;
 use pawl_backends::postgres::{PostgresMode, SchemaName, schema_sql};
 use pawl_e2e::server::postgres::{PostgresOptions, PostgresServer};
-use pawl_lock::backend::{Attempt, Granted, Renewed};
+use pawl_lock::backend::{AcquireRequest, HoldGrant, RenewResponse};
 use tokio::time::{Instant, sleep};
 
 use crate::backends::postgres::helpers::*;
@@ -13,12 +13,12 @@ use crate::backends::postgres::helpers::*;
 /// Long enough for some runs of `psql` on a busy machine.
 const TTL: Duration = Duration::from_secs(5);
 
-type Hold = (Attempt, Granted);
+type Hold = (AcquireRequest, HoldGrant);
 
 /// Acquires keys, and renews them once, which puts them on a heartbeat.
 async fn on_a_heartbeat(sidecar: &Sidecar, keys: impl Iterator<Item = String>) -> Vec<Hold> {
     let held = keys.map(async |key| {
-        let hold = Attempt {
+        let hold = AcquireRequest {
             ttl: ttl(TTL),
             ..attempt(&key)
         };
@@ -77,7 +77,10 @@ async fn renewals_write_no_row_of_a_hold_and_end_with_their_sidecar() {
             renewed.elapsed()
         );
         assert!(next.token > held[7].1.token);
-        assert_eq!(a.renew(&held[8].0, held[8].1).await, Renewed::NotOwner);
+        assert_eq!(
+            a.renew(&held[8].0, held[8].1).await,
+            RenewResponse::NotOwner
+        );
     }
 }
 
@@ -139,7 +142,7 @@ async fn a_hold_that_is_gone_is_lost_at_its_next_renewal() {
         }
         assert_eq!(
             a.renew(&held[0].0, held[0].1).await,
-            Renewed::NotOwner,
+            RenewResponse::NotOwner,
             "{name}"
         );
         assert_eq!(
@@ -162,7 +165,7 @@ async fn a_confirmation_does_not_rely_on_the_heartbeat() {
     let mut confirming = renewal(&held[0].0, held[0].1);
     confirming.is_confirming = true;
     let renewed = pawl_lock::Backend::renew(&*a.backend, &confirming).await;
-    assert_eq!(renewed.unwrap(), Renewed::NotOwner);
+    assert_eq!(renewed.unwrap(), RenewResponse::NotOwner);
 }
 
 const HOLD: &str = "00000000-0000-0000-0000-00000000000";

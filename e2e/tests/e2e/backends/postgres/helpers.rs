@@ -19,10 +19,10 @@ use pawl_e2e::server::{
 use pawl_lock::{
     Backend, BackendError, HoldId, Key, Owner, Ttl,
     backend::{
-        AbandonRequest, Acquired, Attempt, BackendEvent, Category, Events, Granted, Outcome, Place,
-        ReleaseRequest, RenewRequest, Renewed,
+        AbandonRequest, AcquireRequest, AcquireResponse, BackendEvent, CallOutcome, ErrorCategory,
+        EventHandler, HoldGrant, QueueEntry, ReleaseRequest, RenewRequest, RenewResponse,
     },
-    lease::{Mode, Order},
+    lease::{LockMode, QueueOrder},
 };
 use tokio::{
     task::JoinSet,
@@ -43,7 +43,7 @@ pub(crate) struct Sidecar {
 #[derive(Default)]
 struct Recorder(Mutex<Vec<BackendEvent>>);
 
-impl Events for Recorder {
+impl EventHandler for Recorder {
     fn notify(&self, event: BackendEvent) {
         self.0.lock().unwrap().push(event);
     }
@@ -73,23 +73,30 @@ impl Sidecar {
         }
     }
 
-    pub(crate) async fn take(&self, request: &Attempt) -> Granted {
+    pub(crate) async fn take(&self, request: &AcquireRequest) -> HoldGrant {
         let start = Instant::now();
         loop {
             match timeout(PATIENCE, self.backend.acquire(request)).await {
-                Ok(Ok(Acquired::Granted(granted))) => return granted,
+                Ok(Ok(AcquireResponse::Granted(granted))) => return granted,
                 other => assert!(start.elapsed() < PATIENCE, "not granted: {other:?}"),
             }
             sleep(Duration::from_millis(5)).await;
         }
     }
 
-    pub(crate) async fn is_busy(&self, request: &Attempt) -> bool {
-        matches!(self.backend.acquire(request).await, Ok(Acquired::Busy(_)))
+    pub(crate) async fn is_busy(&self, request: &AcquireRequest) -> bool {
+        matches!(
+            self.backend.acquire(request).await,
+            Ok(AcquireResponse::Busy(_))
+        )
     }
 
     /// Renews, and repeats the call after an error, because the connection may have to be opened again.
-    pub(crate) async fn renew(&self, request: &Attempt, granted: Granted) -> Renewed {
+    pub(crate) async fn renew(
+        &self,
+        request: &AcquireRequest,
+        granted: HoldGrant,
+    ) -> RenewResponse {
         let start = Instant::now();
         loop {
             match self.backend.renew(&renewal(request, granted)).await {
@@ -120,7 +127,7 @@ pub(crate) fn scope() -> Scope {
     Scope::with_prefix(SCOPE).unwrap()
 }
 
-pub(crate) const EXTENDED: Renewed = Renewed::Extended {
+pub(crate) const EXTENDED: RenewResponse = RenewResponse::Extended {
     wanted: None,
     token: None,
     valid_for: None,
@@ -154,34 +161,34 @@ pub(crate) fn ttl(ttl: Duration) -> Ttl {
 }
 
 /// A try-lock whose ttl does not expire during a test.
-pub(crate) fn attempt(name: &str) -> Attempt {
-    Attempt {
+pub(crate) fn attempt(name: &str) -> AcquireRequest {
+    AcquireRequest {
         key: key(name),
         hold: HoldId::from_bits(rand::random()),
-        mode: Mode::Exclusive,
+        mode: LockMode::Exclusive,
         ttl: ttl(Duration::from_secs(60)),
-        order: Order::Fifo,
-        place: None,
+        order: QueueOrder::Fifo,
+        queue_entry: None,
         lock_delay: Duration::ZERO,
         may_idle: false,
         owner: Owner::try_new("somebody").unwrap(),
     }
 }
 
-pub(crate) fn waiting(name: &str) -> Attempt {
-    Attempt {
-        place: Some(Place {
+pub(crate) fn waiting(name: &str) -> AcquireRequest {
+    AcquireRequest {
+        queue_entry: Some(QueueEntry {
             age: Duration::ZERO,
-            keep: Duration::from_secs(60),
-            request: 0,
+            ttl: Duration::from_secs(60),
+            sequence: 0,
         }),
         ..attempt(name)
     }
 }
 
-pub(crate) fn renewal(request: &Attempt, granted: Granted) -> RenewRequest {
+pub(crate) fn renewal(request: &AcquireRequest, granted: HoldGrant) -> RenewRequest {
     RenewRequest {
-        is_token_wanted: false,
+        needs_new_token: false,
         is_confirming: false,
         key: request.key.clone(),
         hold: request.hold,
@@ -192,9 +199,9 @@ pub(crate) fn renewal(request: &Attempt, granted: Granted) -> RenewRequest {
     }
 }
 
-pub(crate) fn release(request: &Attempt, granted: Granted) -> ReleaseRequest {
+pub(crate) fn release(request: &AcquireRequest, granted: HoldGrant) -> ReleaseRequest {
     ReleaseRequest {
-        rest: Duration::ZERO,
+        remaining_min_hold: Duration::ZERO,
         key: request.key.clone(),
         hold: request.hold,
         mode: request.mode,
@@ -203,7 +210,7 @@ pub(crate) fn release(request: &Attempt, granted: Granted) -> ReleaseRequest {
     }
 }
 
-pub(crate) fn abandonment(request: &Attempt) -> AbandonRequest {
+pub(crate) fn abandonment(request: &AcquireRequest) -> AbandonRequest {
     AbandonRequest {
         key: request.key.clone(),
         hold: request.hold,
@@ -246,15 +253,15 @@ pub(crate) fn far_holder(
 /// A sidecar whose runtime is blocked: its connections stay open, but it neither reads nor writes.
 pub(crate) struct Stopped {
     go_on: mpsc::Sender<()>,
-    thread: thread::JoinHandle<Vec<Renewed>>,
+    thread: thread::JoinHandle<Vec<RenewResponse>>,
 }
 
 impl Stopped {
     /// Acquires these keys with their ttls, then blocks the runtime.
     pub(crate) fn holding(config: PostgresConfig, keys: &[(&str, Duration)]) -> Self {
-        let requests: Vec<Attempt> = keys
+        let requests: Vec<AcquireRequest> = keys
             .iter()
-            .map(|(name, lasts)| Attempt {
+            .map(|(name, lasts)| AcquireRequest {
                 ttl: ttl(*lasts),
                 ..attempt(name)
             })
@@ -292,7 +299,7 @@ impl Stopped {
     }
 
     /// Resumes the runtime, and returns the result of one renewal for each hold.
-    pub(crate) fn renews(self) -> Vec<Renewed> {
+    pub(crate) fn renews(self) -> Vec<RenewResponse> {
         self.go_on.send(()).unwrap();
         self.thread.join().expect("it is answered")
     }
@@ -367,14 +374,14 @@ pub(crate) fn locks(server: &PostgresServer) -> usize {
     count[0].parse().expect("it is a number")
 }
 
-pub(crate) async fn take(backend: &Postgres, request: &Attempt) -> Granted {
+pub(crate) async fn take(backend: &Postgres, request: &AcquireRequest) -> HoldGrant {
     match backend.acquire(request).await {
-        Ok(Acquired::Granted(granted)) => granted,
+        Ok(AcquireResponse::Granted(granted)) => granted,
         other => panic!("not granted: {other:?}"),
     }
 }
 
-pub(crate) async fn let_go(backend: &Postgres, request: &Attempt, granted: Granted) {
+pub(crate) async fn let_go(backend: &Postgres, request: &AcquireRequest, granted: HoldGrant) {
     let released = backend.release(&release(request, granted)).await;
     assert!(released.expect("it is answered").was_owner);
 }
@@ -385,7 +392,7 @@ pub(crate) async fn works(config: PostgresConfig) {
     let request = attempt("works");
     let granted = take(&a, &request).await;
     let busy = b.acquire(&attempt("works")).await;
-    assert!(matches!(busy, Ok(Acquired::Busy(_))), "{busy:?}");
+    assert!(matches!(busy, Ok(AcquireResponse::Busy(_))), "{busy:?}");
     assert_eq!(
         a.renew(&renewal(&request, granted)).await.unwrap(),
         EXTENDED
@@ -397,7 +404,7 @@ pub(crate) async fn works(config: PostgresConfig) {
 }
 
 /// The error of an acquire that must fail without an effect.
-pub(crate) async fn fails(config: PostgresConfig, category: Category) -> BackendError {
+pub(crate) async fn fails(config: PostgresConfig, category: ErrorCategory) -> BackendError {
     let backend = Postgres::new(config);
     let error = backend
         .acquire(&attempt("k"))
@@ -405,7 +412,7 @@ pub(crate) async fn fails(config: PostgresConfig, category: Category) -> Backend
         .expect_err("it cannot work");
     assert_eq!(
         (error.category(), error.outcome()),
-        (category, Outcome::NotApplied),
+        (category, CallOutcome::NotApplied),
         "{error}"
     );
     error

@@ -11,9 +11,9 @@ use pawl_e2e::server::{
 };
 use pawl_lock::{
     Backend, BackendToken,
-    backend::{Acquired, Attempt, Granted, Renewed},
-    lease::Mode,
-    profile::Profile,
+    backend::{AcquireRequest, AcquireResponse, HoldGrant, RenewResponse},
+    lease::LockMode,
+    profile::BackendProfile,
 };
 use serde_json::json;
 use tokio::time::{Instant, sleep};
@@ -27,8 +27,8 @@ async fn a_renewal_can_bring_a_new_token() {
     let server = PostgresServer::start(PostgresOptions::default());
     for mode in MODES {
         let [a, b] = [(); 2].map(|()| Sidecar::at(&server, mode));
-        let shared = || Attempt {
-            mode: Mode::Shared,
+        let shared = || AcquireRequest {
+            mode: LockMode::Shared,
             ..attempt("k")
         };
         let request = shared();
@@ -39,9 +39,9 @@ async fn a_renewal_can_bring_a_new_token() {
             let others = b.take(&other).await;
             assert!(others.token > last);
             let mut renewal = renewal(&request, granted);
-            renewal.is_token_wanted = true;
+            renewal.needs_new_token = true;
             let renewed = a.backend.renew(&renewal).await.expect("it is answered");
-            let Renewed::Extended {
+            let RenewResponse::Extended {
                 token: Some(token), ..
             } = renewed
             else {
@@ -95,7 +95,7 @@ async fn renewals_of_one_moment_share_a_statement() {
         let renewed = join_all(renewals).await;
         locker.join().expect("it unlocked the row");
         for (n, (renewed, _)) in renewed.iter().enumerate() {
-            let is_extended = matches!(renewed, Renewed::Extended { .. });
+            let is_extended = matches!(renewed, RenewResponse::Extended { .. });
             assert_eq!(is_extended, n != 7, "{mode:?}: hold {n}: {renewed:?}");
         }
         assert_eq!(
@@ -140,7 +140,7 @@ async fn a_locked_row_delays_no_other_key() {
         let (tried, ()) = tokio::join!(join_all(tries), renewals);
         let mut held = Vec::new();
         for (n, (hold, (acquired, is_prompt))) in wanted.iter().zip(tried).enumerate() {
-            let Acquired::Granted(granted) = acquired else {
+            let AcquireResponse::Granted(granted) = acquired else {
                 assert!(n < BUSY, "{mode:?}: key {n}: {acquired:?}");
                 continue;
             };
@@ -175,7 +175,7 @@ async fn a_row_that_stays_locked_costs_no_other_hold() {
         (PostgresMode::Row, &direct),
         (PostgresMode::Row, &pooled),
     ] {
-        let lasting = |name: &str| Attempt {
+        let lasting = |name: &str| AcquireRequest {
             ttl: ttl(TTL),
             ..attempt(&format!("{mode:?}/{name}"))
         };
@@ -199,7 +199,7 @@ async fn a_row_that_stays_locked_costs_no_other_hold() {
         let wants_locked = async {
             while !locker.is_finished() {
                 let key = locked.key.clone();
-                let wanted = Attempt {
+                let wanted = AcquireRequest {
                     key,
                     ..lasting("wanted")
                 };
@@ -284,19 +284,23 @@ async fn callers_at_the_same_time_share_statements() {
 }
 
 /// Tries to acquire all keys at the same time, and returns the holds that were granted.
-async fn try_all(sidecar: &Sidecar, mode: PostgresMode, keys: usize) -> Vec<(Attempt, Granted)> {
+async fn try_all(
+    sidecar: &Sidecar,
+    mode: PostgresMode,
+    keys: usize,
+) -> Vec<(AcquireRequest, HoldGrant)> {
     let tries = (0..keys).map(|n| async move {
         let hold = attempt(&format!("{mode:?}/{n}"));
         match sidecar.backend.acquire(&hold).await {
-            Ok(Acquired::Granted(granted)) => Some((hold, granted)),
-            Ok(Acquired::Busy(_)) => None,
+            Ok(AcquireResponse::Granted(granted)) => Some((hold, granted)),
+            Ok(AcquireResponse::Busy(_)) => None,
             Err(error) => panic!("{mode:?}: {error}"),
         }
     });
     join_all(tries).await.into_iter().flatten().collect()
 }
 
-async fn let_go_all(sidecar: &Sidecar, held: Vec<(Attempt, Granted)>) {
+async fn let_go_all(sidecar: &Sidecar, held: Vec<(AcquireRequest, HoldGrant)>) {
     join_all(
         held.iter()
             .map(|(hold, granted)| let_go(&sidecar.backend, hold, *granted)),
@@ -385,6 +389,6 @@ async fn a_cold_cycle_is_two_round_trips() {
             let_go(&a.backend, &hold, granted).await;
         };
         let counted = round_trips(cycle).await;
-        assert_eq!(counted, Profile::POSTGRES.round_trips, "{mode:?}");
+        assert_eq!(counted, BackendProfile::POSTGRES.round_trips, "{mode:?}");
     }
 }

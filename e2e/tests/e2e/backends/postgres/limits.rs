@@ -7,7 +7,7 @@ use pawl_backends::postgres::{Postgres, PostgresMode};
 use pawl_e2e::server::postgres::{PostgresOptions, PostgresServer};
 use pawl_lock::{
     Backend,
-    backend::{Abandoned, Acquired, Attempt, Category, Outcome},
+    backend::{AbandonResponse, AcquireRequest, AcquireResponse, CallOutcome, ErrorCategory},
 };
 use tokio::time::{Instant, sleep, timeout};
 
@@ -26,7 +26,7 @@ async fn used_up_connections_do_not_touch_holds() {
     let as_app = || as_user(at(&server.url(), PostgresMode::Advisory), "app", "");
     let a = Postgres::new(as_app());
     let request = attempt("k");
-    let Ok(Acquired::Granted(granted)) = a.acquire(&request).await else {
+    let Ok(AcquireResponse::Granted(granted)) = a.acquire(&request).await else {
         panic!("it is free");
     };
     let others: Vec<Postgres> = (0..7).map(|_| Postgres::new(as_app())).collect();
@@ -39,7 +39,7 @@ async fn used_up_connections_do_not_touch_holds() {
     let error = refused.expect("there are fewer connections than that");
     assert_eq!(
         (error.category(), error.outcome()),
-        (Category::Unavailable, Outcome::NotApplied),
+        (ErrorCategory::Unavailable, CallOutcome::NotApplied),
         "{error}"
     );
     assert!(error.to_string().contains("53300"), "{error}");
@@ -71,16 +71,16 @@ async fn a_read_only_server_grants_nothing_and_loses_nothing() {
             let next = attempt("other");
             match a.backend.acquire(&next).await {
                 Err(error) => break error,
-                Ok(Acquired::Granted(other)) => {
+                Ok(AcquireResponse::Granted(other)) => {
                     a.backend.release(&release(&next, other)).await.ok();
                 }
-                Ok(Acquired::Busy(_)) => {}
+                Ok(AcquireResponse::Busy(_)) => {}
             }
             assert!(start.elapsed() < PATIENCE, "it did not turn read-only");
         };
         assert_eq!(
             (error.category(), error.outcome()),
-            (Category::Unavailable, Outcome::NotApplied),
+            (ErrorCategory::Unavailable, CallOutcome::NotApplied),
             "{mode:?}: {error}"
         );
         assert!(
@@ -133,7 +133,7 @@ async fn cancelled_waiters_leave_no_orphan() {
         let patience = Duration::from_micros(50 * round);
         drop(timeout(patience, b.backend.acquire(&request)).await);
         let abandoned = b.backend.abandon(&abandonment(&request)).await;
-        assert_eq!(abandoned.expect("it is answered"), Abandoned::Settled);
+        assert_eq!(abandoned.expect("it is answered"), AbandonResponse::Settled);
     }
     until_locks(&server, 1).await;
     assert_eq!(server.sql("SELECT count(*) FROM pawl.waiters"), ["0"]);
@@ -150,7 +150,7 @@ async fn a_late_call_is_not_granted() {
         let server = PostgresServer::start(PostgresOptions::default());
         let a = Sidecar::at(&server, mode);
         a.take(&attempt("other")).await;
-        let request = Attempt {
+        let request = AcquireRequest {
             ttl: ttl(Duration::from_millis(300)),
             ..attempt("k")
         };
@@ -164,7 +164,7 @@ async fn a_late_call_is_not_granted() {
         let error = answer.expect_err("it came too late");
         assert_eq!(
             (error.category(), error.outcome()),
-            (Category::Unavailable, Outcome::NotApplied),
+            (ErrorCategory::Unavailable, CallOutcome::NotApplied),
             "{mode:?}: {error}"
         );
         a.take(&attempt("k")).await;
@@ -179,11 +179,11 @@ async fn an_abandoned_attempt_is_never_granted() {
         let [a, b] = [(); 2].map(|()| Sidecar::at(&server, mode));
         let request = attempt("k");
         let abandoned = a.backend.abandon(&abandonment(&request)).await;
-        assert_eq!(abandoned.expect("it is answered"), Abandoned::Settled);
+        assert_eq!(abandoned.expect("it is answered"), AbandonResponse::Settled);
         for sidecar in [&a, &b] {
             let late = sidecar.backend.acquire(&request).await;
             let error = late.expect_err("it was given up");
-            assert_eq!(error.outcome(), Outcome::NotApplied, "{error}");
+            assert_eq!(error.outcome(), CallOutcome::NotApplied, "{error}");
         }
         let granted = b.take(&attempt("k")).await;
         assert!(granted.token.get() > 0);

@@ -7,7 +7,7 @@ use pawl_e2e::server::{
     pgbouncer::PgBouncer,
     postgres::{PostgresOptions, PostgresServer, boot_clock},
 };
-use pawl_lock::{Backend, Deadline, backend::Attempt};
+use pawl_lock::{Backend, Deadline, backend::AcquireRequest};
 use tokio::time::{Instant, sleep};
 
 use crate::backends::postgres::helpers::*;
@@ -17,8 +17,8 @@ const TTL: Duration = Duration::from_secs(3);
 /// How long a sidecar may use a former primary, without the ttl of its last renewal there.
 const FORMER_PRIMARY: Duration = Duration::from_secs(45);
 
-fn lasting(name: &str, lasts: Duration) -> Attempt {
-    Attempt {
+fn lasting(name: &str, lasts: Duration) -> AcquireRequest {
+    AcquireRequest {
         ttl: ttl(lasts),
         ..waiting(name)
     }
@@ -66,7 +66,7 @@ async fn a_crash_grants_nothing_that_may_be_held() {
         let next = async {
             let next = b.take(&lasting("lost", TTL)).await;
             assert!(
-                Deadline::after(asked, lost.ttl).is_over(boot_clock()),
+                Deadline::after(asked, lost.ttl).has_passed(boot_clock()),
                 "{mode:?}: before the deadline"
             );
             assert!(next.token > granted.token, "{mode:?}: {next:?} {granted:?}");
@@ -134,7 +134,7 @@ async fn a_promoted_standby_waits_for_grants_that_it_missed() {
             (FORMER_PRIMARY + TTL).as_secs()
         ));
         assert_eq!(pause, ["t"], "{mode:?}: a former primary may still be used");
-        while !Deadline::after(asked, missed.ttl).is_over(boot_clock()) {
+        while !Deadline::after(asked, missed.ttl).has_passed(boot_clock()) {
             assert!(b.is_busy(&attempt("k")).await, "{mode:?}");
             sleep(Duration::from_millis(50)).await;
         }

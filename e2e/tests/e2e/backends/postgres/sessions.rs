@@ -7,7 +7,7 @@ use pawl_e2e::server::{
     postgres::{PostgresOptions, PostgresServer, boot_clock},
     wire::Wire,
 };
-use pawl_lock::backend::{Attempt, BackendEvent, Renewed};
+use pawl_lock::backend::{AcquireRequest, BackendEvent, RenewResponse};
 use tokio::time::{Instant, sleep};
 
 use crate::backends::postgres::helpers::*;
@@ -87,7 +87,7 @@ async fn a_taker_leaves_the_other_keys_of_a_stopped_sidecar() {
             sleep(Duration::from_millis(20)).await;
         }
         let renewed = stopped.renews();
-        assert_eq!(renewed, [Renewed::NotOwner, EXTENDED], "{mode:?}");
+        assert_eq!(renewed, [RenewResponse::NotOwner, EXTENDED], "{mode:?}");
     }
 }
 
@@ -117,7 +117,7 @@ async fn a_stale_advisory_lock_blocks_no_acquire() {
         }
     }
     assert_eq!(locks(&server), 1, "nobody ended the stopped session");
-    assert_eq!(stopped.renews(), [Renewed::NotOwner]);
+    assert_eq!(stopped.renews(), [RenewResponse::NotOwner]);
 }
 
 /// If a running sidecar misses the renewal of one key, its session and the other keys of that session remain. The
@@ -128,7 +128,7 @@ async fn a_lapsed_hold_does_not_cost_the_session() {
     let [a, b] = [(); 2].map(|()| Sidecar::at(&server, PostgresMode::Advisory));
     let (kept, lapsed) = (
         attempt("kept"),
-        Attempt {
+        AcquireRequest {
             ttl: ttl(Duration::from_millis(500)),
             ..attempt("lapsed")
         },
@@ -237,7 +237,7 @@ async fn a_terminated_session_frees_nothing_early() {
     for mode in MODES {
         let server = PostgresServer::start(PostgresOptions::default());
         let (a, b) = (Sidecar::at(&server, mode), Sidecar::at(&server, mode));
-        let request = Attempt {
+        let request = AcquireRequest {
             ttl: ttl(Duration::from_secs(2)),
             ..attempt("k")
         };

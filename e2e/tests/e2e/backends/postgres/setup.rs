@@ -10,7 +10,7 @@ use pawl_e2e::server::{
 };
 use pawl_lock::{
     Backend, Key,
-    backend::{Acquired, Category, Outcome},
+    backend::{AcquireResponse, CallOutcome, ErrorCategory},
 };
 use tokio::time::{Instant, sleep};
 
@@ -34,7 +34,7 @@ async fn a_pooler_is_found_and_only_rows_go_through_it() {
             .expect_err("it is unsafe");
         assert_eq!(
             (error.category(), error.outcome()),
-            (Category::Unsafe, Outcome::NotApplied)
+            (ErrorCategory::Unsafe, CallOutcome::NotApplied)
         );
         drop(backend);
 
@@ -74,7 +74,7 @@ async fn another_isolation_level_costs_retries_only() {
         while (granted.get() < 50 || refused.get() == 0) && start.elapsed() < 3 * PATIENCE {
             let request = attempt("fight");
             match backend.acquire(&request).await {
-                Ok(Acquired::Granted(grant)) => {
+                Ok(AcquireResponse::Granted(grant)) => {
                     count(&granted);
                     let others = {
                         let mut inside = inside.lock().unwrap();
@@ -85,15 +85,15 @@ async fn another_isolation_level_costs_retries_only() {
                     sleep(Duration::from_millis(1)).await;
                     *inside.lock().unwrap() -= 1;
                     while let Err(error) = backend.release(&release(&request, grant)).await {
-                        assert_eq!(error.category(), Category::Unavailable, "{error}");
+                        assert_eq!(error.category(), ErrorCategory::Unavailable, "{error}");
                         count(&refused);
                     }
                 }
-                Ok(Acquired::Busy(_)) => sleep(Duration::from_millis(1)).await,
+                Ok(AcquireResponse::Busy(_)) => sleep(Duration::from_millis(1)).await,
                 Err(error) => {
                     assert_eq!(
                         (error.category(), error.outcome()),
-                        (Category::Unavailable, Outcome::NotApplied),
+                        (ErrorCategory::Unavailable, CallOutcome::NotApplied),
                         "{error}"
                     );
                     count(&refused);
@@ -181,7 +181,7 @@ async fn a_role_without_rights_works_on_a_schema_made_for_it() {
         config.schema = schema.clone();
         config
     };
-    let error = fails(as_app(PostgresMode::Row), Category::Config).await;
+    let error = fails(as_app(PostgresMode::Row), ErrorCategory::Config).await;
     assert!(error.to_string().contains("\"team_locks\""), "{error}");
     assert!(
         error.to_string().contains("docs/backends/postgres.md"),
@@ -191,7 +191,7 @@ async fn a_role_without_rights_works_on_a_schema_made_for_it() {
     for _ in 0..2 {
         server.sql(&sql);
     }
-    let error = fails(as_app(PostgresMode::Row), Category::Config).await;
+    let error = fails(as_app(PostgresMode::Row), ErrorCategory::Config).await;
     assert!(error.to_string().contains("GRANT"), "{error}");
     // One statement at a time, as an administrator would run them.
     for statement in grants_sql(&schema, "app").lines() {
@@ -223,7 +223,7 @@ async fn a_hash_collision_is_an_error() {
             .expect_err("it is taken");
         assert_eq!(
             (error.category(), error.outcome()),
-            (Category::Unsafe, Outcome::NotApplied)
+            (ErrorCategory::Unsafe, CallOutcome::NotApplied)
         );
         assert!(error.to_string().contains("another name"), "{error}");
         take(&backend, &attempt("third")).await;
@@ -340,7 +340,7 @@ async fn a_sidecar_that_ends_leaves_no_answers_in_a_pooler() {
             let request = attempt(&format!("{round}-{number}"));
             let answer = bystander.acquire(&request).await;
             assert!(
-                matches!(answer, Ok(Acquired::Granted(_))),
+                matches!(answer, Ok(AcquireResponse::Granted(_))),
                 "{round}: {answer:?}"
             );
         }

@@ -9,7 +9,7 @@ use pawl_e2e::server::{
 };
 use pawl_lock::{
     Backend,
-    backend::{Acquired, Attempt, Outcome},
+    backend::{AcquireRequest, AcquireResponse, CallOutcome},
 };
 use tokio::time::{Instant, sleep, timeout};
 
@@ -93,7 +93,7 @@ async fn tries_after_a_dropped_connection_are_granted() {
             let waited = start.elapsed();
             took += waited;
             match acquired {
-                Ok(Acquired::Granted(granted)) => {
+                Ok(AcquireResponse::Granted(granted)) => {
                     a.backend.release(&release(&hold, granted)).await.unwrap();
                 }
                 // On a busy machine, connecting may take longer than a call waits for it.
@@ -137,7 +137,7 @@ async fn an_idle_connection_is_replaced_before_it_is_needed() {
         sleep(TTL / 3).await;
         let request = attempt("k");
         let answer = timeout(TTL / 4, a.backend.acquire(&request)).await;
-        let Ok(Ok(Acquired::Granted(granted))) = answer else {
+        let Ok(Ok(AcquireResponse::Granted(granted))) = answer else {
             panic!("{mode:?}: {answer:?}");
         };
         // The silent sessions' locks do not block other callers.
@@ -157,7 +157,7 @@ async fn a_refusal_after_an_ended_call_is_not_final() {
         let [a, b] = [(); 2].map(|()| Sidecar::at(&server, mode));
         let held = attempt(&format!("{mode:?}"));
         b.take(&held).await;
-        let tried = Attempt {
+        let tried = AcquireRequest {
             hold: attempt("other").hold,
             ..held.clone()
         };
@@ -176,7 +176,7 @@ async fn a_refusal_after_an_ended_call_is_not_final() {
         locker.join().expect("it unlocked the row");
         terminator.join().expect("it ended the session");
         let error = acquired.expect_err("the first call may still be granted");
-        assert_eq!(error.outcome(), Outcome::Unknown, "{mode:?}: {error}");
+        assert_eq!(error.outcome(), CallOutcome::Unknown, "{mode:?}: {error}");
     }
 }
 
@@ -189,7 +189,7 @@ async fn an_acquire_that_waited_too_long_is_late() {
     b.take(&attempt("slow")).await;
     assert!(a.is_busy(&attempt("slow")).await);
     let locker = lock_row(&server, &key("slow")).await;
-    let late = Attempt {
+    let late = AcquireRequest {
         ttl: ttl(Duration::from_millis(500)),
         ..attempt("late")
     };
@@ -202,5 +202,5 @@ async fn an_acquire_that_waited_too_long_is_late() {
     locker.join().expect("it unlocked the row");
     assert!(is_busy);
     let error = second.expect_err("it was sent after its ttl");
-    assert_eq!(error.outcome(), Outcome::NotApplied, "{error}");
+    assert_eq!(error.outcome(), CallOutcome::NotApplied, "{error}");
 }

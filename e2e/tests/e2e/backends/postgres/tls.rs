@@ -15,7 +15,7 @@ use pawl_e2e::server::{
 use pawl_kit::secrets::SecretDir;
 use pawl_lock::{
     Backend,
-    backend::{Acquired, Category},
+    backend::{AcquireResponse, ErrorCategory},
 };
 use tokio::time::{Instant, sleep};
 
@@ -41,7 +41,7 @@ async fn wrong_credentials_are_reported_without_their_text() {
         ),
         (at(&format!("{url}2"), PostgresMode::Row), "3D000"),
     ] {
-        let error = fails(config, Category::Config).await;
+        let error = fails(config, ErrorCategory::Config).await;
         // The server's own words stand beside the code.
         let said = if code == "3D000" {
             "does not exist"
@@ -59,7 +59,7 @@ async fn wrong_credentials_are_reported_without_their_text() {
     }
     let mut unnamed = at(&url, PostgresMode::Row);
     unnamed.credentials = Arc::new(|| Ok(Credentials::default()));
-    fails(unnamed, Category::Config).await;
+    fails(unnamed, ErrorCategory::Config).await;
 }
 
 /// A password that changed is read at the next connect; who is connected stays so.
@@ -88,7 +88,7 @@ async fn a_rotated_password_is_read_again() {
     let start = Instant::now();
     while !matches!(
         backend.acquire(&attempt("after")).await,
-        Ok(Acquired::Granted(_))
+        Ok(AcquireResponse::Granted(_))
     ) {
         assert!(start.elapsed() < PATIENCE, "the new password is not read");
         sleep(Duration::from_millis(10)).await;
@@ -157,12 +157,12 @@ async fn tls_works_with_passwords_and_certificates() {
             as_user(at(&url, PostgresMode::Row), "robot", ""),
             pki.client(None),
         ),
-        Category::Config,
+        ErrorCategory::Config,
     )
     .await;
     let error = fails(
         as_user(at(&url, PostgresMode::Row), "app", "secret"),
-        Category::Config,
+        ErrorCategory::Config,
     )
     .await;
     assert!(
@@ -179,13 +179,13 @@ async fn a_server_without_tls_is_not_used() {
     let plain = PostgresServer::start(PostgresOptions::default());
     let error = fails(
         with_tls(at(&plain.url(), PostgresMode::Row), client()),
-        Category::Tls,
+        ErrorCategory::Tls,
     )
     .await;
     assert!(error.to_string().contains("does not speak TLS"), "{error}");
     let mut unreadable = at(&plain.url(), PostgresMode::Row);
     unreadable.tls = Some(Arc::new(|| Err("ca.crt: not found".into())));
-    let error = fails(unreadable, Category::Tls).await;
+    let error = fails(unreadable, ErrorCategory::Tls).await;
     assert!(error.to_string().contains("ca.crt"), "{error}");
     assert!(
         plain
@@ -212,14 +212,14 @@ async fn a_swapped_authority_is_read_again() {
         .acquire(&attempt("k"))
         .await
         .expect_err("it is a stranger");
-    assert_eq!(error.category(), Category::Tls, "{error}");
+    assert_eq!(error.category(), ErrorCategory::Tls, "{error}");
     sleep(Duration::from_secs(10)).await;
     *file.lock().unwrap() = pki.client(None);
     std::fs::write(dir.path().join("p/ca.crt"), "another").unwrap();
     let start = Instant::now();
     while !matches!(
         backend.acquire(&attempt("k")).await,
-        Ok(Acquired::Granted(_))
+        Ok(AcquireResponse::Granted(_))
     ) {
         assert!(
             start.elapsed() < Duration::from_secs(2),

@@ -21,10 +21,10 @@ use pawl_kit::secrets::Secret;
 use pawl_lock::{
     Backend, BackendError, HoldId, Key, Namespace, Owner, PolicyName, Ttl,
     backend::{
-        AbandonRequest, Acquired, Attempt, BackendEvent, Events, Granted, ReleaseRequest,
-        RenewRequest, Renewed,
+        AbandonRequest, AcquireRequest, AcquireResponse, BackendEvent, EventHandler, HoldGrant,
+        ReleaseRequest, RenewRequest, RenewResponse,
     },
-    lease::{Mode, Order},
+    lease::{LockMode, QueueOrder},
 };
 use tokio::time::Instant;
 
@@ -88,30 +88,30 @@ pub(crate) fn key() -> Key {
     Key::try_new("key/a").unwrap()
 }
 
-pub(crate) fn attempt() -> Attempt {
-    Attempt {
+pub(crate) fn attempt() -> AcquireRequest {
+    AcquireRequest {
         key: key(),
         hold: HoldId::from_bits(rand::random()),
-        mode: Mode::Exclusive,
+        mode: LockMode::Exclusive,
         ttl: Ttl::try_new(Duration::from_secs(60)).unwrap(),
-        order: Order::Fifo,
-        place: None,
+        order: QueueOrder::Fifo,
+        queue_entry: None,
         lock_delay: Duration::ZERO,
         may_idle: false,
         owner: Owner::try_new("somebody").unwrap(),
     }
 }
 
-pub(crate) fn attempt_for(ttl: Duration) -> Attempt {
-    Attempt {
+pub(crate) fn attempt_for(ttl: Duration) -> AcquireRequest {
+    AcquireRequest {
         ttl: Ttl::try_new(ttl).unwrap(),
         ..attempt()
     }
 }
 
-pub(crate) fn renewal(of: &Attempt, granted: Granted) -> RenewRequest {
+pub(crate) fn renewal(of: &AcquireRequest, granted: HoldGrant) -> RenewRequest {
     RenewRequest {
-        is_token_wanted: false,
+        needs_new_token: false,
         is_confirming: false,
         key: of.key.clone(),
         hold: of.hold,
@@ -122,9 +122,9 @@ pub(crate) fn renewal(of: &Attempt, granted: Granted) -> RenewRequest {
     }
 }
 
-pub(crate) fn release(of: &Attempt, granted: Granted) -> ReleaseRequest {
+pub(crate) fn release(of: &AcquireRequest, granted: HoldGrant) -> ReleaseRequest {
     ReleaseRequest {
-        rest: Duration::ZERO,
+        remaining_min_hold: Duration::ZERO,
         key: of.key.clone(),
         hold: of.hold,
         mode: of.mode,
@@ -133,7 +133,7 @@ pub(crate) fn release(of: &Attempt, granted: Granted) -> ReleaseRequest {
     }
 }
 
-pub(crate) fn abandonment(of: &Attempt) -> AbandonRequest {
+pub(crate) fn abandonment(of: &AcquireRequest) -> AbandonRequest {
     AbandonRequest {
         key: of.key.clone(),
         hold: of.hold,
@@ -142,40 +142,44 @@ pub(crate) fn abandonment(of: &Attempt) -> AbandonRequest {
     }
 }
 
-pub(crate) async fn take(backend: &Redis, request: &Attempt) -> Granted {
+pub(crate) async fn take(backend: &Redis, request: &AcquireRequest) -> HoldGrant {
     match Backend::acquire(backend, request).await {
-        Ok(Acquired::Granted(granted)) => granted,
+        Ok(AcquireResponse::Granted(granted)) => granted,
         other => panic!("not granted: {other:?}"),
     }
 }
 
-pub(crate) async fn refused(backend: &Redis, request: &Attempt) {
+pub(crate) async fn refused(backend: &Redis, request: &AcquireRequest) {
     match Backend::acquire(backend, request).await {
-        Ok(Acquired::Busy(_)) => {}
+        Ok(AcquireResponse::Busy(_)) => {}
         other => panic!("not refused: {other:?}"),
     }
 }
 
-pub(crate) async fn fails(backend: &Redis, request: &Attempt) -> BackendError {
+pub(crate) async fn fails(backend: &Redis, request: &AcquireRequest) -> BackendError {
     match Backend::acquire(backend, request).await {
         Err(error) => error,
         Ok(acquired) => panic!("it does not fail: {acquired:?}"),
     }
 }
 
-pub(crate) async fn renew(backend: &Redis, of: &Attempt, granted: Granted) -> Renewed {
+pub(crate) async fn renew(
+    backend: &Redis,
+    of: &AcquireRequest,
+    granted: HoldGrant,
+) -> RenewResponse {
     Backend::renew(backend, &renewal(of, granted))
         .await
         .unwrap()
 }
 
 /// Repeats the attempt until it is granted, and ignores errors meanwhile.
-pub(crate) async fn take_in_the_end(backend: &Redis, request: &Attempt) -> Granted {
+pub(crate) async fn take_in_the_end(backend: &Redis, request: &AcquireRequest) -> HoldGrant {
     let start = Instant::now();
     loop {
         let answer =
             tokio::time::timeout(Duration::from_secs(1), Backend::acquire(backend, request)).await;
-        if let Ok(Ok(Acquired::Granted(granted))) = answer {
+        if let Ok(Ok(AcquireResponse::Granted(granted))) = answer {
             return granted;
         }
         assert!(start.elapsed() < PATIENCE, "still: {answer:?}");
@@ -186,7 +190,7 @@ pub(crate) async fn take_in_the_end(backend: &Redis, request: &Attempt) -> Grant
 /// For backends that run without anybody who waits.
 pub(crate) struct IgnoreEvents;
 
-impl Events for IgnoreEvents {
+impl EventHandler for IgnoreEvents {
     fn notify(&self, _: BackendEvent) {}
 }
 

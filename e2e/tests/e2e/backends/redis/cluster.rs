@@ -14,7 +14,8 @@ use pawl_e2e::server::{cluster::RedisClusterSet, redis::RedisOptions};
 use pawl_lock::{
     Backend, Key,
     backend::{
-        Acquired, Attempt, BackendEvent, Category, Events, Granted, Outcome, Place, Renewed,
+        AcquireRequest, AcquireResponse, BackendEvent, CallOutcome, ErrorCategory, EventHandler,
+        HoldGrant, QueueEntry, RenewResponse,
     },
 };
 use tokio::{
@@ -34,11 +35,11 @@ fn cluster(nodes: Vec<String>) -> Arc<RedisCluster> {
     configured_cluster(RedisConfig::new(""), nodes)
 }
 
-async fn take(backend: &RedisCluster, request: &Attempt) -> Granted {
+async fn take(backend: &RedisCluster, request: &AcquireRequest) -> HoldGrant {
     let start = Instant::now();
     loop {
         match Backend::acquire(backend, request).await {
-            Ok(Acquired::Granted(granted)) => return granted,
+            Ok(AcquireResponse::Granted(granted)) => return granted,
             other => assert!(start.elapsed() < PATIENCE, "not granted: {other:?}"),
         }
         sleep(Duration::from_millis(20)).await;
@@ -47,12 +48,12 @@ async fn take(backend: &RedisCluster, request: &Attempt) -> Granted {
 
 async fn is_free(backend: &RedisCluster) -> bool {
     let tried = Backend::acquire(backend, &attempt()).await.unwrap();
-    matches!(tried, Acquired::Granted(_))
+    matches!(tried, AcquireResponse::Granted(_))
 }
 
 struct EventSender(UnboundedSender<BackendEvent>);
 
-impl Events for EventSender {
+impl EventHandler for EventSender {
     fn notify(&self, event: BackendEvent) {
         drop(self.0.send(event));
     }
@@ -62,7 +63,7 @@ async fn turn(events: &mut UnboundedReceiver<BackendEvent>) {
     let turn = async {
         while !matches!(
             events.recv().await,
-            Some(BackendEvent::Turn { .. } | BackendEvent::Granted { .. })
+            Some(BackendEvent::MayBeFree { .. } | BackendEvent::Granted { .. })
         ) {}
     };
     timeout(PATIENCE, turn)
@@ -76,7 +77,7 @@ async fn keys_lie_on_all_nodes() {
     let set = RedisClusterSet::start(Duration::from_mins(1));
     let backend = cluster(set.nodes()[..1].to_vec());
     for number in 0..40 {
-        let request = Attempt {
+        let request = AcquireRequest {
             key: Key::try_new(&format!("order/{number}")).unwrap(),
             ..attempt()
         };
@@ -108,16 +109,16 @@ async fn a_hold_survives_the_move_of_its_slot() {
     let granted = take(&a, &hold).await;
     let (from, slot) = set.owner(LOCK);
     let to = (from + 1) % 3;
-    let waiting = Attempt {
-        place: Some(Place {
+    let waiting = AcquireRequest {
+        queue_entry: Some(QueueEntry {
             age: Duration::ZERO,
-            keep: Duration::from_mins(1),
-            request: 0,
+            ttl: Duration::from_mins(1),
+            sequence: 0,
         }),
         ..attempt()
     };
     let answer = Backend::acquire(&*b, &waiting).await.unwrap();
-    assert!(matches!(answer, Acquired::Busy(_)), "{answer:?}");
+    assert!(matches!(answer, AcquireResponse::Busy(_)), "{answer:?}");
 
     set.begin_move(slot, from, to);
     // The head moves first, so that neither node has both names.
@@ -140,7 +141,10 @@ async fn a_hold_survives_the_move_of_its_slot() {
     assert!(renewing.try_join_next().is_none(), "it waits for the slot");
     set.end_move(slot, from, to);
     let renewed = renewing.join_next().await.unwrap().unwrap();
-    assert!(matches!(renewed, Renewed::Extended { .. }), "{renewed:?}");
+    assert!(
+        matches!(renewed, RenewResponse::Extended { .. }),
+        "{renewed:?}"
+    );
     assert_eq!(set.owner(LOCK).0, to);
 
     assert!(!is_free(&b).await);
@@ -156,11 +160,11 @@ async fn the_last_waiter_is_served_while_its_slot_moves() {
     let backend = cluster(set.nodes());
     let hold = attempt();
     let granted = take(&backend, &hold).await;
-    let waiting = Attempt {
-        place: Some(Place {
+    let waiting = AcquireRequest {
+        queue_entry: Some(QueueEntry {
             age: Duration::ZERO,
-            keep: Duration::from_mins(1),
-            request: 0,
+            ttl: Duration::from_mins(1),
+            sequence: 0,
         }),
         ..attempt()
     };
@@ -200,7 +204,7 @@ async fn a_server_of_the_other_kind_is_named() {
     let alone = server(&[]);
     let backend = cluster(vec![format!("127.0.0.1:{}", alone.port())]);
     let error = Backend::acquire(&*backend, &attempt()).await.unwrap_err();
-    assert_eq!(error.category(), Category::Config, "{error}");
+    assert_eq!(error.category(), ErrorCategory::Config, "{error}");
     assert!(error.to_string().contains("redis.url"), "{error}");
 
     let set = RedisClusterSet::start(Duration::from_mins(1));
@@ -213,8 +217,8 @@ async fn a_server_of_the_other_kind_is_named() {
             assert_eq!(
                 (error.category(), error.outcome(), error.reason()),
                 (
-                    Category::Config,
-                    Outcome::NotApplied,
+                    ErrorCategory::Config,
+                    CallOutcome::NotApplied,
                     Some(reasons::UNREACHABLE)
                 ),
                 "{error}"
@@ -252,12 +256,13 @@ impl Load {
         running.spawn(Arc::clone(&backend).run(Arc::new(EventSender(sender))));
         while !self.is_over.load(Ordering::Relaxed) {
             let number = rand::random_range(0..self.keys.len());
-            let request = Attempt {
+            let request = AcquireRequest {
                 key: Key::try_new(&format!("load/{number}")).unwrap(),
                 ..attempt()
             };
             let acquired = Backend::acquire(&*backend, &request).await;
-            let Acquired::Granted(granted) = acquired.expect("a lock can be asked for") else {
+            let AcquireResponse::Granted(granted) = acquired.expect("a lock can be asked for")
+            else {
                 continue;
             };
             let token = granted.token.get();
@@ -326,7 +331,7 @@ async fn the_user_of_a_cluster_needs_one_more_right() {
     let error = as_user("other").check().await.unwrap_err();
     assert_eq!(
         (error.category(), error.reason()),
-        (Category::Config, Some(reasons::AUTH_FAILED))
+        (ErrorCategory::Config, Some(reasons::AUTH_FAILED))
     );
     assert!(error.to_string().contains("+cluster|slots"), "{error}");
 }

@@ -3,7 +3,7 @@
 use pawl_backends::redis::RedisConfig;
 use pawl_lock::{
     Backend,
-    backend::{Category, Outcome},
+    backend::{CallOutcome, ErrorCategory},
 };
 
 use super::bench::{attempt, backend, configured, fails, release, server, take};
@@ -16,7 +16,7 @@ async fn a_command_that_is_needed_is_named() {
         let error = fails(&backend(server.url()), &attempt()).await;
         assert_eq!(
             (error.category(), error.outcome()),
-            (Category::Config, Outcome::NotApplied),
+            (ErrorCategory::Config, CallOutcome::NotApplied),
             "{error}"
         );
         let named = format!("does not know the command {command},");

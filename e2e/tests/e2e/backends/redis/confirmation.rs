@@ -6,7 +6,7 @@ use pawl_backends::redis::RedisConfig;
 use pawl_e2e::server::{cluster::RedisClusterSet, replication::Pair, sentinel::SentinelSet};
 use pawl_lock::{
     Backend,
-    backend::{Acquired, Attempt, Category, Granted, Outcome},
+    backend::{AcquireRequest, AcquireResponse, CallOutcome, ErrorCategory, HoldGrant},
 };
 use tokio::{
     task::JoinSet,
@@ -35,7 +35,7 @@ async fn an_unconfirmed_grant_is_refused(backend: &dyn Backend, servers: Pair<'_
     let error = backend.acquire(&request).await.unwrap_err();
     assert_eq!(
         (error.category(), error.outcome()),
-        (Category::Unavailable, Outcome::Unknown),
+        (ErrorCategory::Unavailable, CallOutcome::Unknown),
         "{error}"
     );
     replica.resume();
@@ -50,11 +50,11 @@ async fn try_all_connections(backend: &dyn Backend) {
     is_free_after_abandonment(backend, &request).await;
 }
 
-async fn take_by(backend: &dyn Backend, request: &Attempt) -> Granted {
+async fn take_by(backend: &dyn Backend, request: &AcquireRequest) -> HoldGrant {
     let start = Instant::now();
     loop {
         match backend.acquire(request).await {
-            Ok(Acquired::Granted(granted)) => return granted,
+            Ok(AcquireResponse::Granted(granted)) => return granted,
             other => assert!(start.elapsed() < PATIENCE, "{other:?}"),
         }
         sleep(Duration::from_millis(10)).await;
@@ -81,7 +81,7 @@ async fn replicas_confirm_grants_behind_sentinels() {
         until_held(&*backend, &request).await;
         set.fail_over();
     });
-    assert_eq!(error.outcome(), Outcome::Unknown, "{error}");
+    assert_eq!(error.outcome(), CallOutcome::Unknown, "{error}");
     is_free_after_abandonment(&*backend, &request).await;
     let new = set.second().url();
     let held = super::bench::backend(new).inspect(&request.key).await;
@@ -111,12 +111,12 @@ async fn replicas_confirm_grants_in_a_cluster() {
     });
     replica.resume();
     let error = acquired.unwrap_err();
-    assert_eq!(error.outcome(), Outcome::Unknown, "{error}");
+    assert_eq!(error.outcome(), CallOutcome::Unknown, "{error}");
     is_free_after_abandonment(&*backend, &request).await;
 }
 
 /// Waits until the server has the hold, which was not answered yet.
-async fn until_held(backend: &dyn Backend, request: &Attempt) {
+async fn until_held(backend: &dyn Backend, request: &AcquireRequest) {
     let start = Instant::now();
     while is_free(backend, request).await {
         assert!(start.elapsed() < PATIENCE, "no grant waits");
@@ -124,7 +124,7 @@ async fn until_held(backend: &dyn Backend, request: &Attempt) {
     }
 }
 
-async fn is_free_after_abandonment(backend: &dyn Backend, request: &Attempt) {
+async fn is_free_after_abandonment(backend: &dyn Backend, request: &AcquireRequest) {
     let start = Instant::now();
     while let Err(error) = backend.abandon(&abandonment(request)).await {
         assert!(start.elapsed() < PATIENCE, "{error}");
@@ -134,7 +134,7 @@ async fn is_free_after_abandonment(backend: &dyn Backend, request: &Attempt) {
 }
 
 /// Whether the key has no holder. Asks again while the servers change their roles.
-async fn is_free(backend: &dyn Backend, request: &Attempt) -> bool {
+async fn is_free(backend: &dyn Backend, request: &AcquireRequest) -> bool {
     let start = Instant::now();
     loop {
         match backend.inspect(&request.key).await {

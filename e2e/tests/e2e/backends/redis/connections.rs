@@ -5,7 +5,9 @@ use std::{sync::Arc, time::Duration};
 use pawl_e2e::server::proxy::{Fault, Proxy};
 use pawl_lock::{
     Backend,
-    backend::{Acquired, BackendEvent, Category, Events, Outcome, Renewed},
+    backend::{
+        AcquireResponse, BackendEvent, CallOutcome, ErrorCategory, EventHandler, RenewResponse,
+    },
 };
 use tokio::{
     task::JoinSet,
@@ -34,7 +36,7 @@ async fn an_answer_that_was_lost_is_read_back() {
     let error = fails(&a, &hold).await;
     assert_eq!(
         (error.category(), error.outcome()),
-        (Category::Connection, Outcome::Unknown)
+        (ErrorCategory::Connection, CallOutcome::Unknown)
     );
     refused(&b, &attempt()).await;
     proxy.set(Fault::None);
@@ -46,7 +48,7 @@ async fn an_answer_that_was_lost_is_read_back() {
     // The answer to a release was lost. The key is free nevertheless.
     proxy.set(Fault::CutAnswers);
     let error = a.release(&release(&hold, granted)).await.unwrap_err();
-    assert_eq!(error.outcome(), Outcome::Unknown);
+    assert_eq!(error.outcome(), CallOutcome::Unknown);
     proxy.set(Fault::None);
     let later = take_in_the_end(&b, &attempt()).await;
     assert!(later.token > granted.token);
@@ -78,7 +80,7 @@ async fn answers_that_are_swallowed_are_no_grant() {
 #[tokio::test]
 async fn killed_clients_come_back_one_by_one() {
     struct Silent;
-    impl Events for Silent {
+    impl EventHandler for Silent {
         fn notify(&self, _: BackendEvent) {}
     }
     let server = server(&[]);
@@ -100,13 +102,13 @@ async fn killed_clients_come_back_one_by_one() {
             next_kill = Instant::now() + Duration::from_millis(200);
         }
         match Backend::renew(&*a, &renewal(&hold, granted)).await {
-            Ok(Renewed::Extended { .. }) => renewed += 1,
-            Ok(Renewed::NotOwner) => panic!("the hold was lost"),
+            Ok(RenewResponse::Extended { .. }) => renewed += 1,
+            Ok(RenewResponse::NotOwner) => panic!("the hold was lost"),
             Err(_) => failed += 1,
         }
         match Backend::acquire(&*b, &attempt()).await {
-            Ok(Acquired::Busy(_)) => refusals += 1,
-            Ok(Acquired::Granted(granted)) => panic!("a second believer: {granted:?}"),
+            Ok(AcquireResponse::Busy(_)) => refusals += 1,
+            Ok(AcquireResponse::Granted(granted)) => panic!("a second believer: {granted:?}"),
             Err(_) => failed += 1,
         }
         let clients: String = server.run(&["CLIENT", "LIST"]);
@@ -141,7 +143,7 @@ async fn a_server_that_is_away_is_asked_with_backoff() {
         let error = timeout(PATIENCE, fails(&a, &attempt())).await.unwrap();
         assert_eq!(
             (error.category(), error.outcome()),
-            (Category::Connection, Outcome::NotApplied)
+            (ErrorCategory::Connection, CallOutcome::NotApplied)
         );
         calls += 1;
         sleep(Duration::from_millis(2)).await;
@@ -163,7 +165,7 @@ async fn a_server_that_is_away_is_asked_with_backoff() {
     renew(
         &a,
         &attempt(),
-        pawl_lock::backend::Granted {
+        pawl_lock::backend::HoldGrant {
             token: pawl_lock::BackendToken::MIN,
             previous: None,
             session: 0,

@@ -7,8 +7,10 @@ use pawl_backends::redis::Redis;
 use pawl_e2e::server::redis::RedisServer;
 use pawl_lock::{
     Backend, BackendToken,
-    backend::{Acquired, Attempt, BackendEvent, Events, Place, Renewed},
-    profile::Profile,
+    backend::{
+        AcquireRequest, AcquireResponse, BackendEvent, EventHandler, QueueEntry, RenewResponse,
+    },
+    profile::BackendProfile,
 };
 use tokio::{
     sync::Notify,
@@ -32,7 +34,7 @@ async fn a_cold_cycle_is_two_commands_and_publishes_nothing() {
     a.release(&release(&warm, granted)).await.unwrap();
     let _: String = server.run(&["CONFIG", "RESETSTAT"]);
     for n in 0..50 {
-        let hold = Attempt {
+        let hold = AcquireRequest {
             key: pawl_lock::Key::try_new(&format!("fresh/{n}")).unwrap(),
             ..attempt()
         };
@@ -41,7 +43,7 @@ async fn a_cold_cycle_is_two_commands_and_publishes_nothing() {
         a.release(&release(&hold, granted)).await.unwrap();
     }
     // A renewal is one more.
-    let expected = 50 * (Profile::REDIS.round_trips + 1);
+    let expected = 50 * (BackendProfile::REDIS.round_trips + 1);
     assert_eq!(commands(&server), expected as u64);
     assert_eq!(server.calls("publish"), 0);
 }
@@ -51,7 +53,7 @@ async fn a_cold_cycle_is_two_commands_and_publishes_nothing() {
 async fn a_thousand_renewals_are_a_few_commands() {
     let server = server(&[]);
     let a = backend(server.url());
-    let holds = (0..1_000).map(|n| Attempt {
+    let holds = (0..1_000).map(|n| AcquireRequest {
         key: pawl_lock::Key::try_new(&format!("held/{n}")).unwrap(),
         ..attempt()
     });
@@ -59,7 +61,7 @@ async fn a_thousand_renewals_are_a_few_commands() {
     let granted = join_all(holds.iter().map(|hold| take(&a, hold))).await;
     // The first renewal also sends the script's text.
     let first = Backend::renew(&*a, &renewal(&holds[0], granted[0])).await;
-    assert!(matches!(first, Ok(Renewed::Extended { .. })));
+    assert!(matches!(first, Ok(RenewResponse::Extended { .. })));
     a.release(&release(&holds[7], granted[7])).await.unwrap();
     let names: Vec<String> = server.run(&["KEYS", "pawl:{*held/8}"]);
     let _: String = server.run(&["SET", &names[0], "not a head"]);
@@ -74,7 +76,7 @@ async fn a_thousand_renewals_are_a_few_commands() {
     for (n, renewed) in renewed.into_iter().enumerate() {
         match (n, renewed) {
             (8, Err(error)) => assert!(error.to_string().contains("unknown format"), "{error}"),
-            (7, Ok(Renewed::NotOwner)) | (_, Ok(Renewed::Extended { .. })) => {}
+            (7, Ok(RenewResponse::NotOwner)) | (_, Ok(RenewResponse::Extended { .. })) => {}
             (_, renewed) => panic!("hold {n}: {renewed:?}"),
         }
     }
@@ -133,11 +135,11 @@ struct Sidecar {
 #[derive(Default)]
 struct Turn(Notify);
 
-impl Events for Turn {
+impl EventHandler for Turn {
     fn notify(&self, event: BackendEvent) {
         if matches!(
             event,
-            BackendEvent::Turn { .. } | BackendEvent::Granted { .. }
+            BackendEvent::MayBeFree { .. } | BackendEvent::Granted { .. }
         ) {
             self.0.notify_one();
         }
@@ -149,7 +151,7 @@ impl Sidecar {
         let backend = backend(server.url());
         let turn = Arc::new(Turn::default());
         let mut running = JoinSet::new();
-        running.spawn(Arc::clone(&backend).run(Arc::clone(&turn) as Arc<dyn Events>));
+        running.spawn(Arc::clone(&backend).run(Arc::clone(&turn) as Arc<dyn EventHandler>));
         Self {
             backend,
             turn,
@@ -167,11 +169,11 @@ impl Sidecar {
     ) -> Vec<(BackendToken, usize)> {
         let ask = |waiter: usize| {
             let came = Duration::from_secs(waiter as u64);
-            let request = Attempt {
-                place: Some(Place {
+            let request = AcquireRequest {
+                queue_entry: Some(QueueEntry {
                     age: (base.elapsed() + Duration::from_hours(1)).saturating_sub(came),
-                    keep: Duration::from_secs(30),
-                    request: 0,
+                    ttl: Duration::from_secs(30),
+                    sequence: 0,
                 }),
                 ..attempt()
             };
@@ -186,8 +188,8 @@ impl Sidecar {
         loop {
             let granted = loop {
                 match answer {
-                    Acquired::Granted(granted) => break granted,
-                    Acquired::Busy(_) => {
+                    AcquireResponse::Granted(granted) => break granted,
+                    AcquireResponse::Busy(_) => {
                         let turn = timeout(PATIENCE, self.turn.0.notified());
                         turn.await.expect("its turn comes");
                         answer = Backend::acquire(&*self.backend, &asking).await.unwrap();

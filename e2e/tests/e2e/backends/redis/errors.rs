@@ -6,7 +6,7 @@ use pawl_backends::redis::{Redis, RedisConfig};
 use pawl_e2e::server::redis::{RedisOptions, RedisServer};
 use pawl_lock::{
     Backend,
-    backend::{Category, Outcome},
+    backend::{CallOutcome, ErrorCategory},
 };
 use tokio::time::{Instant, sleep};
 
@@ -16,7 +16,7 @@ async fn is_unavailable(backend: &Redis, word: &str) {
     let error = fails(backend, &attempt()).await;
     assert_eq!(
         (error.category(), error.outcome()),
-        (Category::Unavailable, Outcome::NotApplied),
+        (ErrorCategory::Unavailable, CallOutcome::NotApplied),
         "{error}"
     );
     assert!(error.to_string().contains(word), "{error}");
@@ -106,7 +106,7 @@ async fn a_node_whose_slot_moves_gives_nothing() {
     let error = fails(&a, &attempt()).await;
     assert_eq!(
         (error.category(), error.outcome()),
-        (Category::Unavailable, Outcome::NotApplied),
+        (ErrorCategory::Unavailable, CallOutcome::NotApplied),
         "{error}"
     );
     assert!(
@@ -141,7 +141,7 @@ async fn comes_to_say(backend: &Redis, word: &str) {
             Err(error) => {
                 assert_eq!(
                     (error.category(), error.outcome()),
-                    (Category::Unavailable, Outcome::NotApplied),
+                    (ErrorCategory::Unavailable, CallOutcome::NotApplied),
                     "{error}"
                 );
                 error.to_string()

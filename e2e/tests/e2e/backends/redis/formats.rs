@@ -4,8 +4,8 @@ use pawl_crds::conditions::reasons;
 use pawl_e2e::server::redis::RedisServer;
 use pawl_lock::{
     Backend, BackendError, FencingToken,
-    backend::{Attempt, Category, Outcome, Renewed},
-    lease::Mode,
+    backend::{AcquireRequest, CallOutcome, ErrorCategory, RenewResponse},
+    lease::LockMode,
 };
 
 use super::bench::{
@@ -16,9 +16,9 @@ const HEAD: &str = "pawl:{faults/redis|key/a}";
 const ENTRIES: &str = "pawl:{faults/redis|key/a}:e";
 const FENCE: &str = "pawl:{faults/redis|key/a}:f";
 
-fn shared() -> Attempt {
-    Attempt {
-        mode: Mode::Shared,
+fn shared() -> AcquireRequest {
+    AcquireRequest {
+        mode: LockMode::Shared,
         ..attempt()
     }
 }
@@ -33,8 +33,8 @@ fn is_refused(error: &BackendError) {
     assert_eq!(
         (error.category(), error.outcome(), error.reason()),
         (
-            Category::Config,
-            Outcome::NotApplied,
+            ErrorCategory::Config,
+            CallOutcome::NotApplied,
             Some(reasons::VERSION_UNSUPPORTED)
         ),
         "{error}"
@@ -92,5 +92,5 @@ async fn shared_holds_end_with_their_head() {
     let granted = take(&a, &hold).await;
     let _: i64 = server.run(&["DEL", HEAD]);
     take(&a, &shared()).await;
-    assert_eq!(renew(&a, &hold, granted).await, Renewed::NotOwner);
+    assert_eq!(renew(&a, &hold, granted).await, RenewResponse::NotOwner);
 }

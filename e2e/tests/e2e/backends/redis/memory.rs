@@ -5,7 +5,9 @@ use std::time::Duration;
 use pawl_backends::redis::RedisConfig;
 use pawl_lock::{
     Backend, FencingToken,
-    backend::{Acquired, Attempt, Category, Outcome, Place, Renewed},
+    backend::{
+        AcquireRequest, AcquireResponse, CallOutcome, ErrorCategory, QueueEntry, RenewResponse,
+    },
 };
 
 use super::bench::{
@@ -21,7 +23,7 @@ async fn a_server_that_evicts_is_refused_unless_that_is_allowed() {
     let error = fails(&a, &attempt()).await;
     assert_eq!(
         (error.category(), error.outcome()),
-        (Category::Unsafe, Outcome::NotApplied)
+        (ErrorCategory::Unsafe, CallOutcome::NotApplied)
     );
     assert!(error.to_string().contains("noeviction"), "{error}");
     let findings = a.check().await.unwrap();
@@ -53,16 +55,19 @@ async fn a_server_that_evicts_is_refused_unless_that_is_allowed() {
     assert!(a.check().await.unwrap()[0].is_fatal);
     assert!(matches!(
         renew(&a, &hold, granted).await,
-        Renewed::Extended { .. }
+        RenewResponse::Extended { .. }
     ));
     let mut release = release(&hold, granted);
     release.next = Some(attempt());
     let released = a.release(&release).await.unwrap();
     assert!(
-        released.was_owner && matches!(released.next, Some(Acquired::Busy(_))),
+        released.was_owner && matches!(released.next, Some(AcquireResponse::Busy(_))),
         "{released:?}"
     );
-    assert_eq!(fails(&a, &attempt()).await.category(), Category::Unsafe);
+    assert_eq!(
+        fails(&a, &attempt()).await.category(),
+        ErrorCategory::Unsafe
+    );
 }
 
 /// R9: new locks are refused, but existing holds can be renewed, handed over, released and abandoned.
@@ -72,31 +77,31 @@ async fn a_full_server_gives_nothing_and_keeps_what_it_gave() {
     let a = backend(server.url());
     let hold = attempt();
     let granted = take(&a, &hold).await;
-    let waiting = Attempt {
-        place: Some(Place {
+    let waiting = AcquireRequest {
+        queue_entry: Some(QueueEntry {
             age: Duration::ZERO,
-            keep: Duration::from_secs(30),
-            request: 0,
+            ttl: Duration::from_secs(30),
+            sequence: 0,
         }),
         ..attempt()
     };
     Backend::acquire(&*a, &waiting).await.unwrap();
     let _: String = server.run(&["CONFIG", "SET", "maxmemory", "1"]);
 
-    let other = Attempt {
+    let other = AcquireRequest {
         key: pawl_lock::Key::try_new("key/b").unwrap(),
         ..attempt()
     };
     let error = fails(&a, &other).await;
     assert_eq!(
         (error.category(), error.outcome()),
-        (Category::Full, Outcome::NotApplied)
+        (ErrorCategory::Full, CallOutcome::NotApplied)
     );
     let error = a.fence(&key(), FencingToken::MIN).await.unwrap_err();
-    assert_eq!(error.category(), Category::Full);
+    assert_eq!(error.category(), ErrorCategory::Full);
     assert!(matches!(
         renew(&a, &hold, granted).await,
-        Renewed::Extended {
+        RenewResponse::Extended {
             wanted: Some(_),
             ..
         }
@@ -105,7 +110,7 @@ async fn a_full_server_gives_nothing_and_keeps_what_it_gave() {
     let mut hand_on = release(&hold, granted);
     hand_on.next = Some(waiting.clone());
     let released = a.release(&hand_on).await.unwrap();
-    let Some(Acquired::Granted(granted)) = released.next else {
+    let Some(AcquireResponse::Granted(granted)) = released.next else {
         panic!("{released:?}");
     };
     assert!(

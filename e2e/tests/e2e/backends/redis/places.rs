@@ -5,7 +5,7 @@ use std::time::Duration;
 use pawl_e2e::server::redis::RedisServer;
 use pawl_lock::{
     Backend,
-    backend::{Attempt, Place},
+    backend::{AcquireRequest, QueueEntry},
 };
 use tokio::time::{Instant, sleep};
 
@@ -13,12 +13,12 @@ use super::bench::{PATIENCE, attempt, backend, refused, release, server, take};
 
 const ENTRIES: &str = "pawl:{faults/redis|key/a}:e";
 
-fn with_place(keep: Duration) -> Attempt {
-    Attempt {
-        place: Some(Place {
+fn with_place(keep: Duration) -> AcquireRequest {
+    AcquireRequest {
+        queue_entry: Some(QueueEntry {
             age: Duration::ZERO,
-            keep,
-            request: 0,
+            ttl: keep,
+            sequence: 0,
         }),
         ..attempt()
     }

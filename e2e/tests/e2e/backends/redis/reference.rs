@@ -12,8 +12,10 @@ use pawl_e2e::server::{
 };
 use pawl_lock::{
     Backend, BackendToken, HoldId, Key, Owner, Ttl,
-    backend::{Acquired, Attempt, Granted, Place, ReleaseRequest, Renewed},
-    lease::{Mode, Order},
+    backend::{
+        AcquireRequest, AcquireResponse, HoldGrant, QueueEntry, ReleaseRequest, RenewResponse,
+    },
+    lease::{LockMode, QueueOrder},
 };
 use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
 
@@ -30,12 +32,12 @@ const TOMBSTONE: u64 = 60;
 /// A hold or a place.
 #[derive(Clone, Debug)]
 struct Entry {
-    request: Attempt,
+    request: AcquireRequest,
     till: u64,
 }
 
 /// A decision: `Ok` with the mode of the oldest waiter that the hold blocks, or `Err` for a key that is busy.
-type Decision = Result<Option<Mode>, ()>;
+type Decision = Result<Option<LockMode>, ()>;
 
 /// One key. The id of an attempt is also its rank in the queue.
 #[derive(Default)]
@@ -63,12 +65,12 @@ impl Reference {
         self.tombstones.retain(|_, till| *till > now);
     }
 
-    fn is_delayed(&self, request: &Attempt) -> bool {
+    fn is_delayed(&self, request: &AcquireRequest) -> bool {
         let until = |lost: &Entry| lost.till + request.lock_delay.as_secs();
         self.lost.as_ref().map_or(0, until) > self.now
     }
 
-    fn grant(&mut self, request: Attempt) {
+    fn grant(&mut self, request: AcquireRequest) {
         let till = self.now + request.ttl.as_duration().as_secs();
         self.holds.push(Entry { request, till });
         self.lost = None;
@@ -78,7 +80,7 @@ impl Reference {
     fn wake(&mut self, asking: Option<HoldId>) {
         if let Some(Entry { request, .. }) = self.places.first()
             && self.holds.is_empty()
-            && request.mode == Mode::Exclusive
+            && request.mode == LockMode::Exclusive
             && Some(request.hold) != asking
             && !self.is_delayed(request)
         {
@@ -87,7 +89,7 @@ impl Reference {
         }
     }
 
-    fn renew(&mut self, request: &Attempt) -> Decision {
+    fn renew(&mut self, request: &AcquireRequest) -> Decision {
         let mut holds = self.holds.iter_mut();
         let hold = holds
             .find(|hold| hold.request.hold == request.hold)
@@ -99,7 +101,7 @@ impl Reference {
         Ok(modes.find(|mode| !mode.is_compatible(request.mode)))
     }
 
-    fn acquire(&mut self, request: &Attempt) -> Decision {
+    fn acquire(&mut self, request: &AcquireRequest) -> Decision {
         if self.tombstones.contains_key(&request.hold) {
             return Err(());
         }
@@ -109,15 +111,15 @@ impl Reference {
         let had_place = remove(&mut self.places, request.hold).is_some();
         let conflicts = |entry: &Entry| !entry.request.mode.is_compatible(request.mode);
         let is_ahead =
-            |place: &&Entry| request.place.is_none() || place.request.hold < request.hold;
-        let is_ordered = request.order == Order::Fifo || request.mode == Mode::Shared;
+            |place: &&Entry| request.queue_entry.is_none() || place.request.hold < request.hold;
+        let is_ordered = request.order == QueueOrder::Fifo || request.mode == LockMode::Shared;
         let is_behind = is_ordered && self.places.iter().filter(is_ahead).any(conflicts);
         if !(self.holds.iter().any(conflicts) || self.is_delayed(request) || is_behind) {
             self.grant(request.clone());
             return self.renew(request);
         }
-        if let Some(place) = request.place {
-            let (request, till) = (request.clone(), self.now + place.keep.as_secs());
+        if let Some(place) = request.queue_entry {
+            let (request, till) = (request.clone(), self.now + place.ttl.as_secs());
             self.places.push(Entry { request, till });
             self.places.sort_by_key(|place| place.request.hold);
         }
@@ -127,9 +129,9 @@ impl Reference {
         Err(())
     }
 
-    fn release(&mut self, id: HoldId, next: Option<&Attempt>) -> (bool, Option<Decision>) {
+    fn release(&mut self, id: HoldId, next: Option<&AcquireRequest>) -> (bool, Option<Decision>) {
         let is_late =
-            |lost: &mut Entry| lost.request.hold == id && lost.request.mode == Mode::Exclusive;
+            |lost: &mut Entry| lost.request.hold == id && lost.request.mode == LockMode::Exclusive;
         let own = self.lost.take_if(is_late);
         let was_owner = own.or_else(|| remove(&mut self.holds, id)).is_some();
         remove(&mut self.places, id);
@@ -140,7 +142,7 @@ impl Reference {
         (was_owner, decision)
     }
 
-    fn abandon(&mut self, request: &Attempt) {
+    fn abandon(&mut self, request: &AcquireRequest) {
         let id = request.hold;
         let till = self.now + request.ttl.as_duration().as_secs() + TOMBSTONE;
         self.tombstones.insert(id, till);
@@ -156,7 +158,7 @@ struct Run<'a> {
     backend: &'a Redis,
     reference: Reference,
     random: StdRng,
-    attempts: Vec<Attempt>,
+    attempts: Vec<AcquireRequest>,
     /// The tokens of the holds, by their owners.
     tokens: HashMap<Owner, BackendToken>,
     last: Option<BackendToken>,
@@ -168,16 +170,16 @@ impl<'a> Run<'a> {
     fn new(backend: &'a Redis, seed: u64) -> Self {
         let mut random = StdRng::seed_from_u64(seed);
         let shared = [0.0, 0.3, 0.7][random.random_range(0..3)];
-        let base = Attempt {
+        let base = AcquireRequest {
             key: Key::try_new(&format!("seed/{seed}")).unwrap(),
-            order: [Order::Fifo, Order::Any][random.random_range(0..2)],
+            order: [QueueOrder::Fifo, QueueOrder::Any][random.random_range(0..2)],
             lock_delay: Duration::from_secs(2 * STEP * random.random_range(0..2)),
             ..attempt()
         };
-        let attempts = (0..ATTEMPTS).map(|rank| Attempt {
+        let attempts = (0..ATTEMPTS).map(|rank| AcquireRequest {
             hold: HoldId::from_bits(rank as u128),
             owner: Owner::try_new(&format!("owner {rank}")).unwrap(),
-            mode: [Mode::Exclusive, Mode::Shared][usize::from(random.random_bool(shared))],
+            mode: [LockMode::Exclusive, LockMode::Shared][usize::from(random.random_bool(shared))],
             ..base.clone()
         });
         Self {
@@ -191,25 +193,26 @@ impl<'a> Run<'a> {
         }
     }
 
-    fn request(&mut self) -> Attempt {
+    fn request(&mut self) -> AcquireRequest {
         let rank = self.random.random_range(0..ATTEMPTS);
         let mut limit = || Duration::from_secs(STEP * self.random.random_range(0..4) + STEP / 2);
         let (ttl, keep) = (Ttl::try_new(limit()).unwrap(), limit());
         let age = Duration::from_secs(self.reference.now + STEP * (ATTEMPTS - rank) as u64);
         let request = 0;
-        Attempt {
+        AcquireRequest {
             ttl,
-            place: self
-                .random
-                .random_bool(0.7)
-                .then_some(Place { age, keep, request }),
+            queue_entry: self.random.random_bool(0.7).then_some(QueueEntry {
+                age,
+                ttl: keep,
+                sequence: request,
+            }),
             ..self.attempts[rank].clone()
         }
     }
 
     /// The decision of an answer. A new hold must report the last token as the previous one.
-    fn decision(&self, answer: &Acquired) -> Decision {
-        let Acquired::Granted(granted) = answer else {
+    fn decision(&self, answer: &AcquireResponse) -> Decision {
+        let AcquireResponse::Granted(granted) = answer else {
             return Err(());
         };
         if Some(granted.token) > self.last {
@@ -228,7 +231,7 @@ impl<'a> Run<'a> {
         let (now, owner, other) = (self.reference.now, &request.owner, &next.owner);
         write!(self.story, "\n{now} s: {kind} by {owner}, next is {other}").unwrap();
         // The scripts find a hold by its id alone.
-        let granted = Granted {
+        let granted = HoldGrant {
             token: BackendToken::MIN,
             previous: None,
             session: 0,
@@ -243,8 +246,8 @@ impl<'a> Run<'a> {
             }
             "renew" => {
                 let decision = match renew(self.backend, &request, granted).await {
-                    Renewed::Extended { wanted, .. } => Ok(wanted.map(|wanted| wanted.mode)),
-                    Renewed::NotOwner => Err(()),
+                    RenewResponse::Extended { wanted, .. } => Ok(wanted.map(|wanted| wanted.mode)),
+                    RenewResponse::NotOwner => Err(()),
                 };
                 assert_eq!(decision, self.reference.renew(&request), "{}", self.story);
             }
@@ -254,7 +257,7 @@ impl<'a> Run<'a> {
             }
             _ => {
                 let release = ReleaseRequest {
-                    rest: Duration::ZERO,
+                    remaining_min_hold: Duration::ZERO,
                     next: (kind == "next").then_some(next),
                     ..release(&request, granted)
                 };

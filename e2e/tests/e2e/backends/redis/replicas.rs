@@ -13,7 +13,7 @@ use pawl_e2e::{
 };
 use pawl_lock::{
     Backend,
-    backend::{Acquired, Category, Outcome, Renewed},
+    backend::{AcquireResponse, CallOutcome, ErrorCategory, RenewResponse},
 };
 use serde_json::json;
 use tokio::{
@@ -84,7 +84,10 @@ async fn a_promoted_replica_reports_a_grant_that_it_missed() {
     primary.kill();
     promote(&replica);
     let promoted = backend(replica.url());
-    assert_eq!(renew(&promoted, &hold, granted).await, Renewed::NotOwner);
+    assert_eq!(
+        renew(&promoted, &hold, granted).await,
+        RenewResponse::NotOwner
+    );
     assert!(take(&promoted, &attempt()).await.token > granted.token);
 }
 
@@ -99,14 +102,14 @@ async fn a_confirmed_grant_survives_a_failover() {
     let granted = take(&a, &hold).await;
     assert!(matches!(
         renew(&a, &hold, granted).await,
-        Renewed::Extended { .. }
+        RenewResponse::Extended { .. }
     ));
     primary.kill();
     promote(&replica);
     let promoted = backend(replica.url());
     assert!(matches!(
         renew(&promoted, &hold, granted).await,
-        Renewed::Extended { .. }
+        RenewResponse::Extended { .. }
     ));
 }
 
@@ -127,27 +130,27 @@ async fn an_unconfirmed_grant_stays_until_it_is_repeated_or_abandoned() {
         .unwrap_err();
     assert_eq!(
         (error.category(), error.outcome()),
-        (Category::Unavailable, Outcome::Unknown)
+        (ErrorCategory::Unavailable, CallOutcome::Unknown)
     );
     let mut hand_on = release(&hold, granted);
     let next = attempt();
     hand_on.next = Some(next.clone());
     let error = a.release(&hand_on).await.unwrap_err();
-    assert_eq!(error.category(), Category::Unavailable);
+    assert_eq!(error.category(), ErrorCategory::Unavailable);
     a.abandon(&abandonment(&next)).await.unwrap();
     assert!(a.inspect(&key()).await.unwrap().holders.is_empty());
     let again = attempt();
     let error = fails(&a, &again).await;
     assert_eq!(
         (error.category(), error.outcome()),
-        (Category::Unavailable, Outcome::Unknown)
+        (ErrorCategory::Unavailable, CallOutcome::Unknown)
     );
     assert_eq!(a.inspect(&key()).await.unwrap().holders.len(), 1);
     replica.resume();
     let start = Instant::now();
     loop {
         match Backend::acquire(&*a, &again).await {
-            Ok(Acquired::Granted(later)) => {
+            Ok(AcquireResponse::Granted(later)) => {
                 assert!(later.token > granted.token);
                 break;
             }

@@ -19,7 +19,7 @@ use pawl_e2e::{
 use pawl_kit::secrets::Secret;
 use pawl_lock::{
     Backend,
-    backend::{Category, Outcome},
+    backend::{CallOutcome, ErrorCategory},
 };
 use rustls::ClientConfig;
 use serde_json::json;
@@ -47,7 +47,7 @@ async fn is_refused_for_tls(backend: &Redis, reason: &str) {
     let error = fails(backend, &attempt()).await;
     assert_eq!(
         (error.category(), error.outcome()),
-        (Category::Tls, Outcome::NotApplied),
+        (ErrorCategory::Tls, CallOutcome::NotApplied),
         "{error}"
     );
     assert!(
@@ -86,7 +86,7 @@ async fn a_self_signed_certificate_can_be_its_own_authority() {
     let another = Authority::self_signed(&["localhost"]);
     let b = with_tls(server.tls_url(), trusting(&another.certificate));
     let error = fails(&b, &attempt()).await;
-    assert_eq!(error.category(), Category::Tls, "{error}");
+    assert_eq!(error.category(), ErrorCategory::Tls, "{error}");
 }
 
 /// Old instructions for `openssl` make certificates of version 1.
@@ -119,7 +119,7 @@ async fn a_server_may_ask_for_a_certificate_of_ours() {
         &attempt(),
     )
     .await;
-    assert_eq!(error.category(), Category::Tls, "{error}");
+    assert_eq!(error.category(), ErrorCategory::Tls, "{error}");
 }
 
 /// A server gets a certificate of a new authority, and the policy's `ca.crt` follows.
@@ -187,7 +187,7 @@ fn with_password(url: String, username: Option<&str>, password: &Arc<Mutex<Strin
 
 async fn is_misconfigured(backend: &Redis) -> String {
     let error = fails(backend, &attempt()).await;
-    assert_eq!(error.category(), Category::Config, "{error}");
+    assert_eq!(error.category(), ErrorCategory::Config, "{error}");
     assert!(
         !format!("{error} {error:?}").contains("hunter2"),
         "{error:?}"
@@ -268,7 +268,11 @@ async fn permissions_are_looked_at_before_a_lock_is_tried() {
     for missing in ["-pexpireat", "-zadd", "-evalsha", "resetkeys"] {
         let _: String = server.run(&["ACL", "SETUSER", "pawl", missing]);
         let error = a.check().await.unwrap_err();
-        assert_eq!(error.category(), Category::Config, "{missing}: {error}");
+        assert_eq!(
+            error.category(),
+            ErrorCategory::Config,
+            "{missing}: {error}"
+        );
         let back = if missing == "resetkeys" {
             "~pawl:*".to_owned()
         } else {

@@ -11,7 +11,7 @@ use pawl_e2e::server::{
 };
 use pawl_lock::{
     Backend,
-    backend::{Category, Renewed},
+    backend::{ErrorCategory, RenewResponse},
 };
 use tokio::{
     task::JoinSet,
@@ -58,7 +58,7 @@ async fn an_announced_failover_is_followed_without_a_call() {
     }
     assert!(matches!(
         renew(&backend, &hold, granted).await,
-        Renewed::Extended { .. }
+        RenewResponse::Extended { .. }
     ));
     backend.release(&release(&hold, granted)).await.unwrap();
     assert!(take(&backend, &attempt()).await.token > granted.token);
@@ -109,7 +109,7 @@ async fn a_primary_that_is_dead_or_silent_is_replaced() {
             set.first().resume();
             assert!(matches!(
                 Backend::acquire(&*backend, &other).await,
-                Ok(pawl_lock::backend::Acquired::Granted(_))
+                Ok(pawl_lock::backend::AcquireResponse::Granted(_))
             ));
         }
     }
@@ -163,7 +163,7 @@ async fn each_fault_of_the_sentinels_is_named() {
     ];
     for (config, expected) in cases {
         let error = fails(&found_by(config), &attempt()).await;
-        assert_eq!(error.category(), Category::Config, "{error}");
+        assert_eq!(error.category(), ErrorCategory::Config, "{error}");
         assert!(error.to_string().contains(expected), "{error}");
     }
     let url = format!("redis://{}", set.nodes()[0]);
@@ -181,7 +181,7 @@ async fn without_a_sentinel_an_acquire_fails_with_the_reason() {
         set.sentinel(index).kill();
     }
     let error = fails(&found_by(behind(&set)), &attempt()).await;
-    assert_eq!(error.category(), Category::Connection, "{error}");
+    assert_eq!(error.category(), ErrorCategory::Connection, "{error}");
     assert!(
         nodes.iter().any(|node| error.to_string().contains(node)),
         "{error}"
@@ -223,7 +223,7 @@ async fn sentinels_may_have_tls_and_users_of_their_own() {
     let error = fails(&connect(login(Some("blind"), "blind-secret")), &attempt()).await;
     assert_eq!(
         (error.category(), error.reason()),
-        (Category::Config, Some(reasons::AUTH_FAILED))
+        (ErrorCategory::Config, Some(reasons::AUTH_FAILED))
     );
     assert!(error.to_string().contains("+sentinel|master"), "{error}");
 

@@ -6,7 +6,7 @@ use pawl_backends::redis::{Redis, RedisConfig};
 use pawl_e2e::server::proxy::{Fault, Proxy};
 use pawl_lock::{
     Backend,
-    backend::{BackendEvent, Events, Renewed},
+    backend::{BackendEvent, EventHandler, RenewResponse},
 };
 use tokio::{
     task::JoinSet,
@@ -23,7 +23,7 @@ use super::{
 
 struct Silent;
 
-impl Events for Silent {
+impl EventHandler for Silent {
     fn notify(&self, _: BackendEvent) {}
 }
 
@@ -55,7 +55,10 @@ async fn a_renewal_outlives_a_silent_connection() {
         let start = Instant::now();
         let renewed = timeout(ttl / 3, Backend::renew(&*a, &renewal(&hold, granted))).await;
         let renewed = renewed.expect("it is answered in time").unwrap();
-        assert!(matches!(renewed, Renewed::Extended { .. }), "{renewed:?}");
+        assert!(
+            matches!(renewed, RenewResponse::Extended { .. }),
+            "{renewed:?}"
+        );
         assert!(
             start.elapsed() > Duration::from_millis(200),
             "the connection was not silent"

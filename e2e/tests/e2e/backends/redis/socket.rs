@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use pawl_backends::redis::RedisConfig;
 use pawl_e2e::sidecar::Sidecar;
-use pawl_lock::{Backend as _, Ttl, backend::Attempt, lease::Mode};
+use pawl_lock::{Backend as _, Ttl, backend::AcquireRequest, lease::LockMode};
 use serde_json::json;
 use tempfile::TempDir;
 
@@ -58,8 +58,8 @@ async fn the_shortest_memory_outlasts_a_hold() {
     let server = server(&[]);
     let mut config = RedisConfig::new(server.url());
     config.remember = 2 * HOUR;
-    let shared = |ttl| Attempt {
-        mode: Mode::Shared,
+    let shared = |ttl| AcquireRequest {
+        mode: LockMode::Shared,
         ttl,
         ..attempt()
     };

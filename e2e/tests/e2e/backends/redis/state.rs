@@ -9,7 +9,7 @@ use pawl_e2e::server::{
 };
 use pawl_lock::{
     Backend,
-    backend::{Abandoned, Acquired, Renewed},
+    backend::{AbandonResponse, AcquireResponse, RenewResponse},
 };
 use tokio::time::{Instant, sleep, timeout};
 
@@ -36,7 +36,7 @@ async fn a_hold_that_expired_in_a_pause_is_not_revived() {
         .is_err()
     );
     server.resume();
-    assert_eq!(renew(&a, &hold, granted).await, Renewed::NotOwner);
+    assert_eq!(renew(&a, &hold, granted).await, RenewResponse::NotOwner);
     let next = take(&b, &attempt()).await;
     assert!(next.token > granted.token);
     let late = a.release(&release(&hold, granted)).await.unwrap();
@@ -68,7 +68,7 @@ async fn a_call_given_up_in_a_pause_is_compensated_within_a_second() {
     );
     server.resume();
     let healed = Instant::now();
-    assert_eq!(abandon.await.unwrap(), Abandoned::Settled);
+    assert_eq!(abandon.await.unwrap(), AbandonResponse::Settled);
     take(&b, &attempt()).await;
     assert!(
         healed.elapsed() < Duration::from_secs(1),
@@ -81,8 +81,8 @@ async fn a_call_given_up_in_a_pause_is_compensated_within_a_second() {
 struct Other;
 
 impl Other {
-    fn attempt() -> pawl_lock::backend::Attempt {
-        pawl_lock::backend::Attempt {
+    fn attempt() -> pawl_lock::backend::AcquireRequest {
+        pawl_lock::backend::AcquireRequest {
             key: pawl_lock::Key::try_new("key/other").unwrap(),
             ..attempt()
         }
@@ -98,7 +98,7 @@ async fn an_acquire_that_arrives_after_its_abandonment_takes_nothing() {
     let late = attempt();
     assert_eq!(
         b.abandon(&abandonment(&late)).await.unwrap(),
-        Abandoned::Settled
+        AbandonResponse::Settled
     );
     refused(&a, &late).await;
     let seen = b.inspect(&key()).await.unwrap();
@@ -132,7 +132,7 @@ async fn a_restart_loses_what_was_not_written_and_nothing_else() {
         if appendonly {
             assert_eq!(
                 renewed,
-                Renewed::Extended {
+                RenewResponse::Extended {
                     wanted: None,
                     token: None,
                     valid_for: None,
@@ -140,7 +140,7 @@ async fn a_restart_loses_what_was_not_written_and_nothing_else() {
             );
             assert_eq!(take(&a, &hold).await.token, granted.token);
         } else {
-            assert_eq!(renewed, Renewed::NotOwner);
+            assert_eq!(renewed, RenewResponse::NotOwner);
             assert!(take_in_the_end(&b, &attempt()).await.token > granted.token);
         }
     }
@@ -159,7 +159,7 @@ async fn forgotten_scripts_are_sent_again() {
         forget();
         assert_eq!(
             renew(&a, &hold, granted).await,
-            Renewed::Extended {
+            RenewResponse::Extended {
                 wanted: None,
                 token: None,
                 valid_for: None,
@@ -172,7 +172,7 @@ async fn forgotten_scripts_are_sent_again() {
         forget();
         assert_eq!(
             a.abandon(&abandonment(&hold)).await.unwrap(),
-            Abandoned::Settled
+            AbandonResponse::Settled
         );
     }
 }
@@ -194,7 +194,7 @@ async fn a_clock_that_jumps_ends_holds_early_and_tokens_climb() {
     let before = time();
     clock.shift(60);
     assert!(time() >= before + 59, "the clock does not follow");
-    assert_eq!(renew(&a, &hold, granted).await, Renewed::NotOwner);
+    assert_eq!(renew(&a, &hold, granted).await, RenewResponse::NotOwner);
     let second = attempt_for(Duration::from_secs(30));
     let granted_second = take(&a, &second).await;
     assert!(granted_second.token > granted.token);
@@ -203,7 +203,7 @@ async fn a_clock_that_jumps_ends_holds_early_and_tokens_climb() {
     assert!(time() < before, "the clock does not follow");
     assert!(matches!(
         renew(&a, &second, granted_second).await,
-        Renewed::Extended { .. }
+        RenewResponse::Extended { .. }
     ));
     let left = a.inspect(&key()).await.unwrap().holders[0].expires_in;
     let left = left.unwrap().as_millis();
@@ -230,19 +230,19 @@ async fn everything_expires() {
     let mut config = RedisConfig::new(server.url());
     config.remember = Duration::from_secs(2);
     let (a, b) = (configured(config.clone()), configured(config));
-    let shared = |place| pawl_lock::backend::Attempt {
-        mode: pawl_lock::lease::Mode::Shared,
-        place,
+    let shared = |place| pawl_lock::backend::AcquireRequest {
+        mode: pawl_lock::lease::LockMode::Shared,
+        queue_entry: place,
         ..attempt_for(Duration::from_millis(500))
     };
     take(&a, &shared(None)).await;
-    let place = Some(pawl_lock::backend::Place {
+    let place = Some(pawl_lock::backend::QueueEntry {
         age: Duration::ZERO,
-        keep: Duration::from_millis(500),
-        request: 0,
+        ttl: Duration::from_millis(500),
+        sequence: 0,
     });
-    let waiting = pawl_lock::backend::Attempt {
-        place,
+    let waiting = pawl_lock::backend::AcquireRequest {
+        queue_entry: place,
         ..attempt_for(Duration::from_millis(500))
     };
     refused(&b, &waiting).await;
@@ -261,6 +261,6 @@ async fn everything_expires() {
     // The key can be acquired again with the remaining data.
     assert!(matches!(
         Backend::acquire(&*b, &attempt()).await,
-        Ok(Acquired::Granted(_))
+        Ok(AcquireResponse::Granted(_))
     ));
 }

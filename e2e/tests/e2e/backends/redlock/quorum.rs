@@ -12,7 +12,7 @@ use pawl_e2e::server::{
 };
 use pawl_lock::{
     Backend, Deadline,
-    backend::{Category, RenewRequest, Renewed},
+    backend::{ErrorCategory, RenewRequest, RenewResponse},
 };
 use tokio::time::{Instant, sleep};
 
@@ -69,7 +69,7 @@ async fn a_hold_outlives_silent_connections() {
     let ttl = hold.ttl.as_duration();
     sleep(ttl / 3).await;
     let request = RenewRequest {
-        is_token_wanted: false,
+        needs_new_token: false,
         is_confirming: false,
         key: hold.key.clone(),
         hold: hold.hold,
@@ -79,7 +79,7 @@ async fn a_hold_outlives_silent_connections() {
         owner: hold.owner.clone(),
     };
     let mut failures = 0;
-    while !matches!(a.renew(&request).await, Ok(Renewed::Extended { .. })) {
+    while !matches!(a.renew(&request).await, Ok(RenewResponse::Extended { .. })) {
         failures += 1;
         sleep(ttl / 20).await;
     }
@@ -142,7 +142,7 @@ async fn a_port_for_the_other_protocol_is_named() {
         let by_check = a.check().await.unwrap_err();
         let by_call = ask(&a, &attempt(Duration::from_secs(5))).await.unwrap_err();
         for error in [by_check, by_call] {
-            assert_eq!(error.category(), Category::Tls, "{error}");
+            assert_eq!(error.category(), ErrorCategory::Tls, "{error}");
             assert!(error.to_string().contains(words), "{error}");
         }
     }

@@ -12,8 +12,11 @@ use pawl_backends::{
 use pawl_e2e::server::zookeeper::ZookeeperServer;
 use pawl_lock::{
     BackendError, HoldId, Key, Owner, Ttl,
-    backend::{Acquired, Attempt, Backend, BackendEvent, Events, Granted, RenewRequest, Renewed},
-    lease::{Mode, Order},
+    backend::{
+        AcquireRequest, AcquireResponse, Backend, BackendEvent, EventHandler, HoldGrant,
+        RenewRequest, RenewResponse,
+    },
+    lease::{LockMode, QueueOrder},
 };
 use tokio::{
     task::JoinSet,
@@ -49,7 +52,7 @@ pub(crate) struct Sidecar {
 /// A listener that ignores events.
 struct Unheard;
 
-impl Events for Unheard {
+impl EventHandler for Unheard {
     fn notify(&self, _: BackendEvent) {}
 }
 
@@ -70,42 +73,42 @@ impl Sidecar {
         Self::with(fixture::config(ports, scope))
     }
 
-    pub(crate) async fn take(&self, request: &Attempt) -> Granted {
+    pub(crate) async fn take(&self, request: &AcquireRequest) -> HoldGrant {
         match self.backend.acquire(request).await.unwrap() {
-            Acquired::Granted(granted) => granted,
-            Acquired::Busy(busy) => panic!("{busy:?}"),
+            AcquireResponse::Granted(granted) => granted,
+            AcquireResponse::Busy(busy) => panic!("{busy:?}"),
         }
     }
 
-    pub(crate) async fn refused(&self, request: &Attempt) {
+    pub(crate) async fn refused(&self, request: &AcquireRequest) {
         let acquired = self.backend.acquire(request).await.unwrap();
-        assert!(matches!(acquired, Acquired::Busy(_)), "{acquired:?}");
+        assert!(matches!(acquired, AcquireResponse::Busy(_)), "{acquired:?}");
     }
 
     /// The same, once there is an answer.
-    pub(crate) async fn refused_in_the_end(&self, request: &Attempt) {
+    pub(crate) async fn refused_in_the_end(&self, request: &AcquireRequest) {
         let start = Instant::now();
         loop {
             match timeout(PATIENCE, self.backend.acquire(request))
                 .await
                 .unwrap()
             {
-                Ok(Acquired::Busy(_)) => return,
-                Ok(Acquired::Granted(granted)) => panic!("{granted:?}"),
+                Ok(AcquireResponse::Busy(_)) => return,
+                Ok(AcquireResponse::Granted(granted)) => panic!("{granted:?}"),
                 Err(error) => assert!(start.elapsed() < PATIENCE, "{error}"),
             }
             sleep(Duration::from_millis(20)).await;
         }
     }
 
-    pub(crate) async fn take_in_the_end(&self, request: &Attempt) -> Granted {
+    pub(crate) async fn take_in_the_end(&self, request: &AcquireRequest) -> HoldGrant {
         let start = Instant::now();
         loop {
             let acquired = timeout(PATIENCE, self.backend.acquire(request))
                 .await
                 .unwrap();
             match acquired {
-                Ok(Acquired::Granted(granted)) => return granted,
+                Ok(AcquireResponse::Granted(granted)) => return granted,
                 other => assert!(start.elapsed() < PATIENCE, "{other:?}"),
             }
             sleep(Duration::from_millis(20)).await;
@@ -113,9 +116,13 @@ impl Sidecar {
     }
 
     /// Renews until there is an answer.
-    pub(crate) async fn renewed(&self, request: &Attempt, granted: &Granted) -> Renewed {
+    pub(crate) async fn renewed(
+        &self,
+        request: &AcquireRequest,
+        granted: &HoldGrant,
+    ) -> RenewResponse {
         let renewal = RenewRequest {
-            is_token_wanted: false,
+            needs_new_token: false,
             is_confirming: false,
             key: request.key.clone(),
             hold: request.hold,
@@ -137,7 +144,7 @@ impl Sidecar {
         }
     }
 
-    pub(crate) async fn fails(&self, request: &Attempt) -> BackendError {
+    pub(crate) async fn fails(&self, request: &AcquireRequest) -> BackendError {
         timeout(PATIENCE, self.backend.acquire(request))
             .await
             .expect("it is answered")
@@ -146,14 +153,14 @@ impl Sidecar {
 }
 
 /// An exclusive attempt at one and the same key.
-pub(crate) fn attempt() -> Attempt {
-    Attempt {
+pub(crate) fn attempt() -> AcquireRequest {
+    AcquireRequest {
         key: Key::try_new("report/daily").unwrap(),
         hold: HoldId::from_bits(rand::random()),
-        mode: Mode::Exclusive,
+        mode: LockMode::Exclusive,
         ttl: Ttl::try_new(TTL).unwrap(),
-        order: Order::Fifo,
-        place: None,
+        order: QueueOrder::Fifo,
+        queue_entry: None,
         lock_delay: Duration::ZERO,
         may_idle: false,
         owner: Owner::try_new("worker-1").unwrap(),

@@ -6,7 +6,7 @@ use pawl_backends::{Login, Scope, zookeeper::ZookeeperConfig};
 use pawl_e2e::server::proxy::Proxy;
 use pawl_lock::{
     Backend,
-    backend::{Category, Outcome},
+    backend::{CallOutcome, ErrorCategory},
 };
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
@@ -41,12 +41,12 @@ async fn an_endpoint_that_is_no_zookeeper_is_named() {
     for (answer, category, reason, says, most) in [
         (
             &b"HTTP/1.1 400 Bad Request\r\n\r\n"[..],
-            Category::Config,
+            ErrorCategory::Config,
             Some("VersionUnsupported"),
             "does not speak ZooKeeper",
             2,
         ),
-        (b"", Category::Unavailable, None, "has no quorum", 30),
+        (b"", ErrorCategory::Unavailable, None, "has no quorum", 30),
     ] {
         let (port, _task) = endpoint(answer).await;
         let proxy = Proxy::start(port).await;
@@ -56,7 +56,7 @@ async fn an_endpoint_that_is_no_zookeeper_is_named() {
             let error = sidecar.fails(&attempt()).await;
             assert_eq!(error.category(), category, "{error}");
             assert_eq!(error.reason(), reason, "{error}");
-            assert_eq!(error.outcome(), Outcome::NotApplied, "{error}");
+            assert_eq!(error.outcome(), CallOutcome::NotApplied, "{error}");
             assert!(error.to_string().contains(says), "{error}");
             sleep(Duration::from_millis(2)).await;
         }
@@ -64,7 +64,7 @@ async fn an_endpoint_that_is_no_zookeeper_is_named() {
         assert!((1..=most).contains(&accepted), "{accepted} connections");
     }
     let error = Sidecar::at(1, &scope()).fails(&attempt()).await;
-    assert_eq!(error.category(), Category::Connection, "{error}");
+    assert_eq!(error.category(), ErrorCategory::Connection, "{error}");
 }
 
 fn as_user(username: &str, password: &str, config: ZookeeperConfig) -> ZookeeperConfig {
@@ -100,7 +100,7 @@ async fn a_wrong_login_is_named() {
     other.take(&attempt()).await;
     for config in [as_user("pawl", "wrong", open.clone()), open] {
         let error = Sidecar::with(config).fails(&attempt()).await;
-        assert_eq!(error.category(), Category::Config, "{error}");
+        assert_eq!(error.category(), ErrorCategory::Config, "{error}");
         assert_eq!(error.reason(), Some("AuthFailed"));
         assert!(!error.to_string().contains("wrong,"), "{error}");
     }

@@ -8,7 +8,7 @@ use pawl_e2e::server::{
 };
 use pawl_lock::{
     Ttl,
-    backend::{Attempt, Granted, Renewed},
+    backend::{AcquireRequest, HoldGrant, RenewResponse},
 };
 use tokio::{
     task::block_in_place,
@@ -29,7 +29,7 @@ async fn a_hold_survives_members_that_are_killed() {
     let findings = a.backend.check().await.unwrap();
     assert!(findings.is_empty(), "{findings:?}");
     // Members take some seconds to start on a busy machine, during which the hold is not renewed.
-    let hold = Attempt {
+    let hold = AcquireRequest {
         ttl: Ttl::try_new(PATIENCE * 3).unwrap(),
         ..attempt()
     };
@@ -38,28 +38,34 @@ async fn a_hold_survives_members_that_are_killed() {
     for member in [(leader + 1) % 3, leader] {
         ensemble.members()[member].kill();
         let renewed = a.renewed(&hold, &granted).await;
-        assert!(matches!(renewed, Renewed::Extended { .. }), "{renewed:?}");
+        assert!(
+            matches!(renewed, RenewResponse::Extended { .. }),
+            "{renewed:?}"
+        );
         b.refused_in_the_end(&attempt()).await;
         block_in_place(|| ensemble.crash_and_restart(member));
     }
     let renewed = a.renewed(&hold, &granted).await;
-    assert!(matches!(renewed, Renewed::Extended { .. }), "{renewed:?}");
+    assert!(
+        matches!(renewed, RenewResponse::Extended { .. }),
+        "{renewed:?}"
+    );
 }
 
 /// Renews until the hold is lost. Returns the latest instant until which the holder believed in it.
 async fn believe(
     holder: &Sidecar,
-    hold: &Attempt,
-    granted: &Granted,
+    hold: &AcquireRequest,
+    granted: &HoldGrant,
     mut believed: Instant,
 ) -> Instant {
     loop {
         let called = Instant::now();
         match timeout(TTL / 6, holder.renewed(hold, granted)).await {
-            Ok(Renewed::Extended { valid_for, .. }) => {
+            Ok(RenewResponse::Extended { valid_for, .. }) => {
                 believed = believed.max(called + valid_for.unwrap_or(TTL));
             }
-            Ok(Renewed::NotOwner) => return believed,
+            Ok(RenewResponse::NotOwner) => return believed,
             Err(_) => {}
         }
         tokio::time::sleep(Duration::from_millis(100)).await;
@@ -88,7 +94,7 @@ async fn a_member_that_is_cut_off_extends_no_hold() {
         Sidecar::among(&reachable, &scope),
         Sidecar::among(&ports[1..], &scope),
     );
-    let key = |name| Attempt {
+    let key = |name| AcquireRequest {
         key: pawl_lock::Key::try_new(name).unwrap(),
         ..attempt()
     };
@@ -105,7 +111,10 @@ async fn a_member_that_is_cut_off_extends_no_hold() {
         let taken = Instant::now();
         assert!(next.token > granted.token);
         let renewed = mobile.renewed(&second, &kept).await;
-        assert!(matches!(renewed, Renewed::Extended { .. }), "{renewed:?}");
+        assert!(
+            matches!(renewed, RenewResponse::Extended { .. }),
+            "{renewed:?}"
+        );
         other.refused(&key("mobile")).await;
         ensemble.isolate_first(false);
         taken

@@ -6,7 +6,7 @@ use futures::future::join_all;
 use pawl_e2e::server::zookeeper::ZookeeperServer;
 use pawl_lock::{
     Key, Ttl,
-    backend::{Attempt, Place, Renewed},
+    backend::{AcquireRequest, QueueEntry, RenewResponse},
 };
 use tokio::{
     task::block_in_place,
@@ -28,7 +28,7 @@ async fn renewals_cost_one_write_for_all_holds() {
     );
     let mut holds = Vec::new();
     for number in 0..HOLDS {
-        let hold = Attempt {
+        let hold = AcquireRequest {
             key: Key::try_new(&format!("held/{number}")).unwrap(),
             ttl: Ttl::try_new(PATIENCE * 3).unwrap(),
             ..attempt()
@@ -44,7 +44,7 @@ async fn renewals_cost_one_write_for_all_holds() {
     for _ in 0..ROUNDS {
         let renewals = holds.iter().map(|(hold, granted)| a.renewed(hold, granted));
         for renewed in join_all(renewals).await {
-            let Renewed::Extended { wanted, .. } = renewed else {
+            let RenewResponse::Extended { wanted, .. } = renewed else {
                 panic!("{renewed:?}");
             };
             assert_eq!(wanted, None);
@@ -58,12 +58,12 @@ async fn renewals_cost_one_write_for_all_holds() {
     assert!(requests <= most, "{requests} requests, not {most}");
 
     let (hold, granted) = &holds[7];
-    let waiting = Attempt {
+    let waiting = AcquireRequest {
         key: hold.key.clone(),
-        place: Some(Place {
+        queue_entry: Some(QueueEntry {
             age: Duration::ZERO,
-            keep: PATIENCE,
-            request: 0,
+            ttl: PATIENCE,
+            sequence: 0,
         }),
         ..attempt()
     };
@@ -73,7 +73,7 @@ async fn renewals_cost_one_write_for_all_holds() {
         let renewed = a.renewed(hold, granted).await;
         if matches!(
             renewed,
-            Renewed::Extended {
+            RenewResponse::Extended {
                 wanted: Some(_),
                 ..
             }

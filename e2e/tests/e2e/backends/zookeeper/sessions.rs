@@ -8,7 +8,9 @@ use pawl_e2e::server::{
 };
 use pawl_lock::{
     Key,
-    backend::{AbandonRequest, Abandoned, Attempt, Place, ReleaseRequest, Renewed},
+    backend::{
+        AbandonRequest, AbandonResponse, AcquireRequest, QueueEntry, ReleaseRequest, RenewResponse,
+    },
 };
 use tokio::time::{Instant, sleep, timeout};
 
@@ -35,7 +37,10 @@ async fn survives(time: Duration) {
     proxy.cut();
     proxy.set(Fault::None);
     let renewed = a.renewed(&hold, &granted).await;
-    assert!(matches!(renewed, Renewed::Extended { .. }), "{renewed:?}");
+    assert!(
+        matches!(renewed, RenewResponse::Extended { .. }),
+        "{renewed:?}"
+    );
     b.refused(&attempt()).await;
 }
 
@@ -51,7 +56,7 @@ async fn a_hold_ends_with_a_link_that_is_dropped_for_longer_than_the_ttl() {
     let hold = attempt();
     let granted = a.take(&hold).await;
     let asked = Instant::now();
-    let Renewed::Extended { valid_for, .. } = a.renewed(&hold, &granted).await else {
+    let RenewResponse::Extended { valid_for, .. } = a.renewed(&hold, &granted).await else {
         panic!("it is held");
     };
     let believed = valid_for.unwrap_or(TTL);
@@ -63,7 +68,7 @@ async fn a_hold_ends_with_a_link_that_is_dropped_for_longer_than_the_ttl() {
     sleep((TTL / 3 * 4).saturating_sub(asked.elapsed())).await;
     proxy.cut();
     proxy.set(Fault::None);
-    assert_eq!(a.renewed(&hold, &granted).await, Renewed::NotOwner);
+    assert_eq!(a.renewed(&hold, &granted).await, RenewResponse::NotOwner);
     a.refused_in_the_end(&attempt()).await;
 }
 
@@ -80,15 +85,15 @@ async fn a_killed_server_remembers_holder_and_queue() {
     hold.ttl = pawl_lock::Ttl::MAX;
     let granted = a.take(&hold).await;
     let mut waiting = attempt();
-    waiting.place = Some(Place {
+    waiting.queue_entry = Some(QueueEntry {
         age: Duration::ZERO,
-        keep: Duration::from_mins(1),
-        request: 0,
+        ttl: Duration::from_mins(1),
+        sequence: 0,
     });
     b.refused(&waiting).await;
     server.crash_and_restart();
     let renewed = a.renewed(&hold, &granted).await;
-    let Renewed::Extended { wanted, .. } = renewed else {
+    let RenewResponse::Extended { wanted, .. } = renewed else {
         panic!("{renewed:?}");
     };
     assert!(wanted.is_some(), "the waiter was forgotten");
@@ -106,7 +111,10 @@ async fn a_connection_that_falls_silent_is_replaced() {
     proxy.set(Fault::Stall);
     let stalled = Instant::now();
     let renewed = a.renewed(&hold, &granted).await;
-    assert!(matches!(renewed, Renewed::Extended { .. }), "{renewed:?}");
+    assert!(
+        matches!(renewed, RenewResponse::Extended { .. }),
+        "{renewed:?}"
+    );
     assert!(stalled.elapsed() < TTL / 2, "{:?}", stalled.elapsed());
     assert!(proxy.accepted() > before);
 }
@@ -120,7 +128,7 @@ async fn a_delayed_call_of_an_abandoned_attempt_takes_nothing() {
         Sidecar::at(proxy.port(), &scope),
         Sidecar::at(shared().port(), &scope),
     );
-    a.take(&Attempt {
+    a.take(&AcquireRequest {
         key: Key::try_new("first").unwrap(),
         ..attempt()
     })
@@ -140,7 +148,7 @@ async fn a_delayed_call_of_an_abandoned_attempt_takes_nothing() {
             ttl: hold.ttl,
         };
         let start = Instant::now();
-        while a.backend.abandon(&abandonment).await.ok() != Some(Abandoned::Settled) {
+        while a.backend.abandon(&abandonment).await.ok() != Some(AbandonResponse::Settled) {
             assert!(start.elapsed() < PATIENCE, "{acquired:?}");
             sleep(Duration::from_millis(20)).await;
         }
@@ -152,7 +160,7 @@ async fn a_delayed_call_of_an_abandoned_attempt_takes_nothing() {
         assert_eq!(holders.len(), 1, "{holders:?}");
         b.refused(&attempt()).await;
         let release = ReleaseRequest {
-            rest: Duration::ZERO,
+            remaining_min_hold: Duration::ZERO,
             key: next.key.clone(),
             hold: next.hold,
             mode: next.mode,

@@ -11,8 +11,8 @@ use pawl_e2e::server::{
 };
 use pawl_lock::{
     Key, Ttl,
-    backend::{Acquired, Attempt, Outcome, ReleaseRequest, Renewed},
-    profile::Profile,
+    backend::{AcquireRequest, AcquireResponse, CallOutcome, ReleaseRequest, RenewResponse},
+    profile::BackendProfile,
 };
 use rand::RngExt as _;
 use tempfile::TempDir;
@@ -46,7 +46,7 @@ async fn an_outcome_that_was_lost_is_read_back() {
     while repeated < 10 {
         assert!(start.elapsed() < PATIENCE, "{repeated} calls were repeated");
         round += 1;
-        let hold = Attempt {
+        let hold = AcquireRequest {
             key: Key::try_new(&format!("round/{round}")).unwrap(),
             ..attempt()
         };
@@ -55,7 +55,7 @@ async fn an_outcome_that_was_lost_is_read_back() {
         let holders = b.backend.inspect(&hold.key).await.unwrap().holders;
         if let Err(error) = &acquired {
             assert!(
-                holders.is_empty() || error.outcome() == Outcome::Unknown,
+                holders.is_empty() || error.outcome() == CallOutcome::Unknown,
                 "{error}"
             );
         }
@@ -64,7 +64,7 @@ async fn an_outcome_that_was_lost_is_read_back() {
             assert_eq!(holder.token, Some(granted.token));
         }
         let release = ReleaseRequest {
-            rest: Duration::ZERO,
+            remaining_min_hold: Duration::ZERO,
             key: hold.key.clone(),
             hold: hold.hold,
             mode: hold.mode,
@@ -91,7 +91,7 @@ async fn a_hold_that_is_not_renewed_ends_although_its_heartbeat_lives() {
     );
     let (hold, kept) = (
         attempt(),
-        Attempt {
+        AcquireRequest {
             key: Key::try_new("kept").unwrap(),
             ..attempt()
         },
@@ -106,7 +106,10 @@ async fn a_hold_that_is_not_renewed_ends_although_its_heartbeat_lives() {
     let renewals = async {
         loop {
             let renewed = a.renewed(&kept, &granted).await;
-            assert!(matches!(renewed, Renewed::Extended { .. }), "{renewed:?}");
+            assert!(
+                matches!(renewed, RenewResponse::Extended { .. }),
+                "{renewed:?}"
+            );
             sleep(TTL / 4).await;
         }
     };
@@ -125,20 +128,20 @@ async fn many_distinct_keys_leave_nothing_behind() {
     configuration.unused_after = Duration::from_secs(1);
     let other = Sidecar::at(server.port(), &scope);
     let key = |n: u32| Key::try_new(&format!("key/{n}")).unwrap();
-    let held = Attempt {
+    let held = AcquireRequest {
         key: key(0),
         ttl: Ttl::MAX,
         ..attempt()
     };
     other.take(&held).await;
     let use_once = async |n| {
-        let hold = Attempt {
+        let hold = AcquireRequest {
             key: key(n),
             ..attempt()
         };
         let token = other.take(&hold).await.token;
         let release = ReleaseRequest {
-            rest: Duration::ZERO,
+            remaining_min_hold: Duration::ZERO,
             key: hold.key.clone(),
             hold: hold.hold,
             mode: hold.mode,
@@ -176,14 +179,14 @@ async fn many_distinct_keys_leave_nothing_behind() {
     assert!(matches!(
         sweeper
             .backend
-            .acquire(&Attempt {
+            .acquire(&AcquireRequest {
                 key: key(0),
                 ..attempt()
             })
             .await,
-        Ok(Acquired::Busy(_))
+        Ok(AcquireResponse::Busy(_))
     ));
-    let again = Attempt {
+    let again = AcquireRequest {
         key: key(last_key),
         ..attempt()
     };
@@ -198,7 +201,7 @@ async fn a_version_that_returns_after_a_deletion_is_not_written_on() {
     // It does not run, so no watch corrects what it remembers.
     let old: &dyn pawl_lock::Backend =
         &pawl_backends::zookeeper::Zookeeper::open(configuration.clone());
-    let Attempt {
+    let AcquireRequest {
         key,
         hold,
         mode,
@@ -223,7 +226,7 @@ async fn a_version_that_returns_after_a_deletion_is_not_written_on() {
     }
     new.take(&attempt()).await;
     let acquired = old.acquire(&attempt()).await.unwrap();
-    assert!(matches!(acquired, Acquired::Busy(_)), "{acquired:?}");
+    assert!(matches!(acquired, AcquireResponse::Busy(_)), "{acquired:?}");
 }
 
 /// Tokens climb when all nodes are deleted, and when the server goes on with an old copy of its data.
@@ -252,7 +255,7 @@ async fn tokens_climb_across_a_deletion_and_a_restore() {
             });
         }
         let release = ReleaseRequest {
-            rest: Duration::ZERO,
+            remaining_min_hold: Duration::ZERO,
             key: hold.key.clone(),
             hold: hold.hold,
             mode: hold.mode,
@@ -275,13 +278,13 @@ async fn a_cycle_costs_a_few_round_trips() {
     let sidecar = Sidecar::at(server.port(), &scope);
     let other = Sidecar::at(server.port(), &scope);
     let cycle = async |sidecar: &Sidecar, number: u32| {
-        let hold = Attempt {
+        let hold = AcquireRequest {
             key: Key::try_new(&format!("key/{number}")).unwrap(),
             ..attempt()
         };
         let token = sidecar.take(&hold).await.token;
         let release = ReleaseRequest {
-            rest: Duration::ZERO,
+            remaining_min_hold: Duration::ZERO,
             key: hold.key.clone(),
             hold: hold.hold,
             mode: hold.mode,
@@ -293,7 +296,7 @@ async fn a_cycle_costs_a_few_round_trips() {
     // New keys, known ones, and those that only another sidecar has used.
     for (sidecar, more) in [(&sidecar, 0), (&sidecar, 0), (&other, 1)] {
         let counted = round_trips(async |number| cycle(sidecar, number).await).await;
-        assert_eq!(counted, Profile::ZOOKEEPER.round_trips + more);
+        assert_eq!(counted, BackendProfile::ZOOKEEPER.round_trips + more);
     }
 }
 
@@ -306,7 +309,7 @@ async fn a_holder_notices_that_its_node_was_deleted() {
         let (scope, proxy) = (scope(), Proxy::start(shared().port()).await);
         let a = Sidecar::at(proxy.port(), &scope);
         // So long that no read is due.
-        let hold = Attempt {
+        let hold = AcquireRequest {
             ttl: Ttl::MAX,
             ..attempt()
         };
@@ -320,7 +323,7 @@ async fn a_holder_notices_that_its_node_was_deleted() {
         // In place of the next beat, which would find the connection silent.
         drop(a.backend.check().await);
         let start = Instant::now();
-        while a.renewed(&hold, &granted).await != Renewed::NotOwner {
+        while a.renewed(&hold, &granted).await != RenewResponse::NotOwner {
             assert!(start.elapsed() < PATIENCE, "{fault:?}: it is still held");
             sleep(Duration::from_millis(50)).await;
         }

@@ -11,7 +11,7 @@ struct Cluster {
     is_down: AtomicBool,
 }
 
-impl Dial for Cluster {
+impl Dialer for Cluster {
     type Connection = u32;
 
     fn members(&self) -> usize {
@@ -22,21 +22,21 @@ impl Dial for Cluster {
         let number = self.dials.fetch_add(1, Ordering::Relaxed);
         sleep(Duration::from_millis(10)).await;
         if self.is_down.load(Ordering::Relaxed) {
-            return Err(error(Category::Connection, Outcome::Unknown));
+            return Err(error(ErrorCategory::Connection, CallOutcome::Unknown));
         }
         Ok(number)
     }
 
-    async fn probe(_: &Open<u32>) -> bool {
+    async fn probe(_: &OpenConnection<u32>) -> bool {
         true
     }
 }
 
-fn link() -> Link<Cluster> {
-    Link::to(Cluster::default(), Arc::default())
+fn link() -> ConnectionManager<Cluster> {
+    ConnectionManager::to(Cluster::default(), Arc::default())
 }
 
-fn error(category: Category, outcome: Outcome) -> BackendError {
+fn error(category: ErrorCategory, outcome: CallOutcome) -> BackendError {
     BackendError::new(category, outcome, "it failed")
 }
 
@@ -59,7 +59,7 @@ async fn a_server_that_is_down_gets_few_attempts() {
     let start = Instant::now();
     while start.elapsed() < Duration::from_mins(1) {
         let error = link.connection().await.err().unwrap();
-        assert_eq!(error.outcome(), Outcome::NotApplied);
+        assert_eq!(error.outcome(), CallOutcome::NotApplied);
         sleep(Duration::from_millis(1)).await;
     }
     let dials = link.dial().dials.load(Ordering::Relaxed);
@@ -73,14 +73,14 @@ async fn a_call_on_a_silent_connection_is_repeated_in_a_sixth_of_the_ttl() {
     let link = link();
     link.note(Duration::from_secs(3));
     let start = Instant::now();
-    let asked = link.ask(|open| async move {
+    let asked = link.call(|open| async move {
         if **open == 0 {
             open.awaits(pending::<()>()).await;
         }
         Ok(**open)
     });
     let asked = asked.await.unwrap();
-    assert_eq!((asked.answer, asked.is_repeated), (1, true));
+    assert_eq!((asked.response, asked.is_repeated), (1, true));
     let took = start.elapsed().as_millis();
     assert!((500..550).contains(&took), "{took} ms");
 }
@@ -117,16 +117,16 @@ async fn a_connection_without_calls_is_not_silent() {
 
 #[tokio::test(start_paused = true)]
 async fn an_outcome_is_unknown_if_that_of_either_call_is() {
-    use Outcome::{NotApplied, Unknown};
+    use CallOutcome::{NotApplied, Unknown};
     for (outcomes, expected) in [
         ([NotApplied, Unknown], Unknown),
         ([Unknown, NotApplied], Unknown),
         ([NotApplied, NotApplied], NotApplied),
     ] {
         let link = link();
-        let asked = link.ask(|open| async move {
-            open.leave();
-            Err::<(), _>(error(Category::Unavailable, outcomes[**open as usize]))
+        let asked = link.call(|open| async move {
+            open.discard();
+            Err::<(), _>(error(ErrorCategory::Unavailable, outcomes[**open as usize]))
         });
         assert_eq!(asked.await.err().unwrap().outcome(), expected);
     }

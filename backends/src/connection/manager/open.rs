@@ -13,16 +13,16 @@ use tokio::{
 };
 use tokio_util::sync::{CancellationToken, DropGuard};
 
-use crate::connection::{backoff, patience, patience::Patience};
+use crate::connection::{backoff, response_timeout, response_timeout::ResponseTimeout};
 
 /// An established connection, which may have been left since.
-pub struct Open<C> {
+pub struct OpenConnection<C> {
     connection: Arc<C>,
     made: Instant,
     /// Cancelled once it has ended, or is known to be useless.
     ended: CancellationToken,
     /// Cancelled once no new call uses it.
-    pub(super) left: CancellationToken,
+    pub(super) discarded: CancellationToken,
     /// Cancelled if it leaves calls unanswered for too long.
     pub(super) silent: CancellationToken,
     calls: Mutex<Unanswered>,
@@ -39,7 +39,7 @@ struct Unanswered {
 /// Counts a call while it waits.
 struct Awaited<'a>(&'a Mutex<Unanswered>);
 
-impl<C> Open<C> {
+impl<C> OpenConnection<C> {
     /// A connection that cancels `ended` when it ends.
     pub(crate) fn new(connection: C, ended: CancellationToken) -> Self {
         Self::of(Arc::new(connection), Instant::now(), ended)
@@ -49,7 +49,7 @@ impl<C> Open<C> {
         Self {
             connection,
             made,
-            left: ended.child_token(),
+            discarded: ended.child_token(),
             ended,
             silent: CancellationToken::new(),
             calls: Mutex::default(),
@@ -73,22 +73,22 @@ impl<C> Open<C> {
 
     /// Whether new calls use it.
     pub(crate) fn is_in_use(&self) -> bool {
-        !self.left.is_cancelled()
+        !self.discarded.is_cancelled()
     }
 
     /// Uses it for no new call. Calls under way go on.
-    pub(crate) fn leave(&self) {
+    pub(crate) fn discard(&self) {
         self.ended.cancel();
     }
 
     /// Leaves it when the guard is dropped, unless that was disarmed.
-    pub(crate) fn leave_on_drop(&self) -> DropGuard {
+    pub(crate) fn discard_on_drop(&self) -> DropGuard {
         self.ended.clone().drop_guard()
     }
 
     /// Waits until it is left. Cancel safe.
-    pub(crate) async fn is_left(&self) {
-        self.left.cancelled().await;
+    pub(crate) async fn discarded(&self) {
+        self.discarded.cancelled().await;
     }
 
     /// Waits for the answer to a call, and notes for how long it is missing. This needs no timer for each call.
@@ -123,8 +123,8 @@ impl<C> Open<C> {
     }
 
     /// Leaves the connection when it falls silent. Ends then, or when it was dropped.
-    pub(super) async fn watch(open: Weak<Self>, patience: &Patience) {
-        let mut pause = patience::SHORTEST;
+    pub(super) async fn watch(open: Weak<Self>, patience: &ResponseTimeout) {
+        let mut pause = response_timeout::SHORTEST;
         loop {
             sleep(pause).await;
             let Some(open) = open.upgrade() else {
@@ -140,14 +140,16 @@ impl<C> Open<C> {
             if open.silence() >= limit {
                 patience.ran_out(Instant::now());
                 open.silent.cancel();
-                return open.left.cancel();
+                return open.discarded.cancel();
             }
-            pause = limit.saturating_sub(open.silence()).min(patience::SHORTEST);
+            pause = limit
+                .saturating_sub(open.silence())
+                .min(response_timeout::SHORTEST);
         }
     }
 }
 
-impl<C> Deref for Open<C> {
+impl<C> Deref for OpenConnection<C> {
     type Target = C;
 
     fn deref(&self) -> &C {

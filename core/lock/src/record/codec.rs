@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, de::DeserializeOwned};
 
-use super::{FORMAT, MAX_BYTES, Unreadable};
+use super::{FORMAT, MAX_BYTES, RecordParseError};
 
 #[derive(Deserialize)]
 struct Format {
@@ -12,15 +12,15 @@ struct Format {
 }
 
 /// Parses a stored value whose format is known.
-pub(super) fn parse<T: DeserializeOwned>(value: &[u8]) -> Result<T, Unreadable> {
+pub(super) fn parse<T: DeserializeOwned>(value: &[u8]) -> Result<T, RecordParseError> {
     if value.len() > MAX_BYTES {
-        return Err(Unreadable::Large(value.len()));
+        return Err(RecordParseError::Large(value.len()));
     }
     let Format { format } = serde_json::from_slice(value)?;
     if format == FORMAT {
         Ok(serde_json::from_slice(value)?)
     } else {
-        Err(Unreadable::Format(format))
+        Err(RecordParseError::Format(format))
     }
 }
 
@@ -51,22 +51,22 @@ pub(super) mod text {
     }
 }
 
-/// [`crate::lease::Mode`] as a truth value.
+/// [`crate::lease::LockMode`] as a truth value.
 pub(super) mod shared {
     use serde::{Deserialize, Deserializer, Serialize as _, Serializer};
 
-    use crate::lease::Mode;
+    use crate::lease::LockMode;
 
     #[expect(clippy::trivially_copy_pass_by_ref, reason = "serde's signature")]
-    pub(crate) fn serialize<S: Serializer>(mode: &Mode, to: S) -> Result<S::Ok, S::Error> {
-        (*mode == Mode::Shared).serialize(to)
+    pub(crate) fn serialize<S: Serializer>(mode: &LockMode, to: S) -> Result<S::Ok, S::Error> {
+        (*mode == LockMode::Shared).serialize(to)
     }
 
-    pub(crate) fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<Mode, D::Error> {
+    pub(crate) fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<LockMode, D::Error> {
         Ok(if bool::deserialize(from)? {
-            Mode::Shared
+            LockMode::Shared
         } else {
-            Mode::Exclusive
+            LockMode::Exclusive
         })
     }
 }

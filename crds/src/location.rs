@@ -12,7 +12,7 @@ use crate::{Backend, Chosen, Purpose, Violation};
 /// Where a policy stores its keys, and the purpose, which decides whether that may change.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Place {
+pub struct StorageLocation {
     /// `spec.purpose`.
     pub purpose: Purpose,
     /// `spec.backend`.
@@ -21,7 +21,7 @@ pub struct Place {
     pub prefix: String,
 }
 
-impl Place {
+impl StorageLocation {
     /// The reasons why a policy that is served here must not be served at `next`. Empty if the change is allowed.
     ///
     /// A change of credentials, TLS or times keeps the place, and so does a change of some addresses of the same
@@ -43,7 +43,7 @@ struct Rule {
     field: &'static str,
     message: String,
     cel: String,
-    stays: fn(&Place, &Place) -> bool,
+    stays: fn(&StorageLocation, &StorageLocation) -> bool,
 }
 
 const WAY_OUT: &str = "with purpose Correctness, since sidecars read a change at different times and one key would have two holders: \

@@ -15,7 +15,7 @@ const PARTS: (u32, u32) = (6, 4);
 const MEMORY: Duration = Duration::from_secs(10);
 
 /// The limit for unanswered calls, derived from the shortest ttl of current holds.
-pub(crate) struct Patience {
+pub(crate) struct ResponseTimeout {
     longest: Duration,
     state: Mutex<Recent>,
 }
@@ -30,13 +30,13 @@ struct Recent {
     silence: Option<Instant>,
 }
 
-impl Default for Patience {
+impl Default for ResponseTimeout {
     fn default() -> Self {
         Self::up_to(Duration::from_secs(1))
     }
 }
 
-impl Patience {
+impl ResponseTimeout {
     pub(crate) fn up_to(longest: Duration) -> Self {
         let state = Mutex::default();
         Self { longest, state }
@@ -85,7 +85,7 @@ mod tests {
     fn the_limit_follows_the_shortest_ttl_in_use() {
         let seconds = Duration::from_secs;
         let start = Instant::now();
-        let patience = Patience::default();
+        let patience = ResponseTimeout::default();
         assert_eq!(patience.get(start), seconds(1));
         patience.note(seconds(3), start);
         patience.note(seconds(60), start);
@@ -100,7 +100,7 @@ mod tests {
     #[test]
     fn the_limit_grows_after_a_silent_connection() {
         let start = Instant::now();
-        let patience = Patience::default();
+        let patience = ResponseTimeout::default();
         patience.note(Duration::from_secs(100), start);
         patience.note(Duration::from_millis(1_800), start);
         for expected in [300, 450, 450] {

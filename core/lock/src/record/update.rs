@@ -3,16 +3,16 @@
 use std::{cell::RefCell, time::Duration};
 
 use super::{
-    Claim, Done, NoRoom, Record,
-    heartbeat::{HeartbeatId, Heartbeats, Sighting},
+    CapacityError, Claim, LockRecord, StoredMark,
+    heartbeat::{HeartbeatId, HeartbeatState, HeartbeatTable},
 };
 use crate::{
     BackendToken, FencingToken, HoldId, Instant,
     backend::{
-        Acquired, Attempt, Busy, Granted, Holder, Inspection, Mark, NewMark, RenewRequest, Renewed,
-        Wanted,
+        AcquireRequest, AcquireResponse, BusyInfo, HoldGrant, Holder, KeyInspection, Mark, NewMark,
+        RemoteWaiter, RenewRequest, RenewResponse,
     },
-    lease::{Mode, Order},
+    lease::{LockMode, QueueOrder},
     observation::Observations,
 };
 
@@ -23,7 +23,7 @@ const CLOCK_ERROR: i64 = 50;
 
 /// The facts beside the record that a decision depends on.
 #[derive(Clone, Copy)]
-pub struct View<'a> {
+pub struct UpdateContext<'a> {
     /// The boot clock.
     pub now: Instant,
     /// The server's wall clock in milliseconds since 1970.
@@ -31,7 +31,7 @@ pub struct View<'a> {
     /// Since when this process has seen each claim unchanged.
     pub seen: &'a Observations<HoldId, u64>,
     /// The heartbeats that this process knows.
-    pub heartbeats: &'a Heartbeats,
+    pub heartbeats: &'a HeartbeatTable,
     /// The highest token of deleted records.
     pub floor: u64,
     /// The pause between two writes of places that the server should have, however many wait. Half the time of a place passes
@@ -41,7 +41,7 @@ pub struct View<'a> {
 
 /// A question about a heartbeat that must be answered before a decision counts.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Need {
+pub struct HeartbeatQuery {
     /// The heartbeat.
     pub id: HeartbeatId,
     /// The ttl of the holds that refer to it.
@@ -51,17 +51,17 @@ pub struct Need {
 }
 
 /// A record with the changes of one call.
-pub struct Draft<'a> {
+pub struct RecordUpdate<'a> {
     /// The record as it will be.
-    pub record: Record,
-    view: View<'a>,
+    pub record: LockRecord,
+    view: UpdateContext<'a>,
     /// Whether it must be written.
     pub is_changed: bool,
     /// Whether a token was granted.
     pub is_grant: bool,
     /// The claims that this process writes.
     pub written: Vec<HoldId>,
-    needs: RefCell<Vec<Need>>,
+    needs: RefCell<Vec<HeartbeatQuery>>,
 }
 
 /// The end of a claim if nothing changes.
@@ -73,7 +73,7 @@ enum Life {
     Over(Instant),
 }
 
-impl View<'_> {
+impl UpdateContext<'_> {
     /// The wall clock as a token. It is capped at about the year 2100, so that a wrong clock cannot
     /// use up the tokens.
     fn clock_token(self) -> u64 {
@@ -82,9 +82,9 @@ impl View<'_> {
     }
 }
 
-impl<'a> Draft<'a> {
+impl<'a> RecordUpdate<'a> {
     /// A draft without changes. `random` makes its revision unique.
-    pub fn new(record: Record, view: View<'a>, random: u64) -> Self {
+    pub fn new(record: LockRecord, view: UpdateContext<'a>, random: u64) -> Self {
         let mut record = record;
         let before = match record.revision >> 20 {
             0 => view.clock_token().max(view.floor),
@@ -102,15 +102,15 @@ impl<'a> Draft<'a> {
     }
 
     /// The questions that the decision left open. If there are any, it must be made again.
-    pub fn take_needs(&self) -> Vec<Need> {
+    pub fn take_queries(&self) -> Vec<HeartbeatQuery> {
         self.needs.take()
     }
 
     /// [`crate::Backend::acquire`].
     ///
     /// # Errors
-    /// [`NoRoom`].
-    pub fn acquire(&mut self, request: &Attempt) -> Result<Acquired, NoRoom> {
+    /// [`CapacityError`].
+    pub fn acquire(&mut self, request: &AcquireRequest) -> Result<AcquireResponse, CapacityError> {
         if let Some(index) = self.held(request.hold) {
             let claim = &mut self.record.claims[index];
             claim.extend(request.ttl);
@@ -121,7 +121,7 @@ impl<'a> Draft<'a> {
         if let Some(until) = self.obstacle(request) {
             self.take_place(request);
             self.skip_dead_waiter(request.lock_delay)?;
-            return Ok(Acquired::Busy(self.busy(request, until)));
+            return Ok(AcquireResponse::Busy(self.busy(request, until)));
         }
         self.remove(|claim| claim.id == request.hold);
         self.tidy(Duration::ZERO);
@@ -139,23 +139,23 @@ impl<'a> Draft<'a> {
         &mut self,
         index: usize,
         previous: Option<BackendToken>,
-    ) -> Result<Acquired, NoRoom> {
+    ) -> Result<AcquireResponse, CapacityError> {
         let claim = &self.record.claims[index];
-        let granted = Granted {
-            token: BackendToken::try_new(claim.token).map_err(|_| NoRoom::Tokens)?,
+        let granted = HoldGrant {
+            token: BackendToken::try_new(claim.token).map_err(|_| CapacityError::Tokens)?,
             previous,
             session: 0,
             valid_for: None,
             wanted: self.wanted(claim.mode).map(|(_, wanted)| wanted),
         };
         self.is_grant = true;
-        Ok(Acquired::Granted(granted))
+        Ok(AcquireResponse::Granted(granted))
     }
 
-    fn busy(&self, request: &Attempt, until: Instant) -> Busy {
+    fn busy(&self, request: &AcquireRequest, until: Instant) -> BusyInfo {
         let mut holders = self.record.claims.iter().filter(|claim| claim.is_held());
         let holder = holders.find(|claim| self.is_alive(claim));
-        Busy {
+        BusyInfo {
             holder: holder.map(|claim| self.shown(claim)),
             ahead: u32::try_from(self.ahead(request).count()).ok(),
             retry_in: Some(until.saturating_since(self.view.now)),
@@ -164,7 +164,7 @@ impl<'a> Draft<'a> {
     }
 
     /// When the last obstacle to the attempt ends if nothing changes; `None` if there is none.
-    fn obstacle(&self, request: &Attempt) -> Option<Instant> {
+    fn obstacle(&self, request: &AcquireRequest) -> Option<Instant> {
         let conflicts = |claim: &&Claim| !request.mode.is_compatible(claim.mode);
         let claims = self.record.claims.iter();
         let holders = claims.filter(|claim| claim.is_held() && claim.id != request.hold);
@@ -179,7 +179,7 @@ impl<'a> Draft<'a> {
             lost.filter(|end| *end > self.view.now).max()
         };
         // Without an order, new shared holders would keep an exclusive waiter from the key for ever.
-        let is_ordered = request.order == Order::Fifo || request.mode == Mode::Shared;
+        let is_ordered = request.order == QueueOrder::Fifo || request.mode == LockMode::Shared;
         let place = || {
             let mut ahead = self.ahead(request).filter(|_| is_ordered);
             self.blocks_until(ahead.find(conflicts)?)
@@ -188,7 +188,7 @@ impl<'a> Draft<'a> {
     }
 
     /// The living places before the one that the attempt has or would take, oldest first.
-    fn ahead(&self, request: &Attempt) -> impl Iterator<Item = &Claim> {
+    fn ahead(&self, request: &AcquireRequest) -> impl Iterator<Item = &Claim> {
         let own = self.arrival(request).map(|since| (since, request.hold));
         let places = self.record.claims.iter().filter(|claim| !claim.is_held());
         places.filter(move |place| {
@@ -197,8 +197,8 @@ impl<'a> Draft<'a> {
     }
 
     /// When the caller of the attempt arrived; `None` if it does not wait. A place may become older, not younger.
-    fn arrival(&self, request: &Attempt) -> Option<i64> {
-        let age = i64::try_from(request.place?.age.as_millis()).unwrap_or(i64::MAX);
+    fn arrival(&self, request: &AcquireRequest) -> Option<i64> {
+        let age = i64::try_from(request.queue_entry?.age.as_millis()).unwrap_or(i64::MAX);
         let asked = self.view.wall.saturating_sub(age);
         let place = self.record.claim(request.hold);
         let place = place.filter(|claim| !claim.is_held());
@@ -207,7 +207,7 @@ impl<'a> Draft<'a> {
 
     /// Writes the place of the attempt, or removes it if the attempt does not wait. A place that was written a short while ago is
     /// left as it is.
-    fn take_place(&mut self, request: &Attempt) {
+    fn take_place(&mut self, request: &AcquireRequest) {
         let Some(since_ms) = self.arrival(request) else {
             self.remove(|claim| claim.id == request.hold && !claim.is_held());
             return;
@@ -243,24 +243,24 @@ impl<'a> Draft<'a> {
     /// that is beating.
     ///
     /// # Errors
-    /// [`NoRoom::Tokens`].
-    pub fn renew(&mut self, request: &RenewRequest) -> Result<Renewed, NoRoom> {
+    /// [`CapacityError::Tokens`].
+    pub fn renew(&mut self, request: &RenewRequest) -> Result<RenewResponse, CapacityError> {
         let Some(index) = self.held(request.hold) else {
-            return Ok(Renewed::NotOwner);
+            return Ok(RenewResponse::NotOwner);
         };
 
         // A restored backup can bring back the queue entry of this hold, which is then handed the
         // key a second time. Others may have held it in between, so the first grant stays lost.
         let claim = &self.record.claims[index];
         if claim.is_given && claim.token != request.token.get() {
-            return Ok(Renewed::NotOwner);
+            return Ok(RenewResponse::NotOwner);
         }
 
-        if request.is_token_wanted {
+        if request.needs_new_token {
             self.record.token = self.next_token()?;
         }
         let (token, claim) = (self.record.token, &mut self.record.claims[index]);
-        let token = request.is_token_wanted.then_some(token);
+        let token = request.needs_new_token.then_some(token);
         claim.extend(request.ttl);
         claim.token = token.unwrap_or(claim.token);
         claim.owner = request.owner.clone();
@@ -270,7 +270,7 @@ impl<'a> Draft<'a> {
         if claim.heartbeat.is_none() {
             claim.heartbeat = self.view.heartbeats.anchor(claim.ttl, self.view.now);
         }
-        Ok(Renewed::Extended {
+        Ok(RenewResponse::Extended {
             wanted: self.wanted(request.mode).map(|(_, wanted)| wanted),
             token: token.and_then(|token| BackendToken::try_new(token).ok()),
             valid_for: None,
@@ -288,7 +288,7 @@ impl<'a> Draft<'a> {
     }
 
     /// Releases a hold, but keeps the key closed for `rest`. Answers whether it was held.
-    pub fn rest(&mut self, id: HoldId, rest: Duration) -> bool {
+    pub fn release_with_min_hold(&mut self, id: HoldId, rest: Duration) -> bool {
         let Some(index) = self.held(id) else {
             return false;
         };
@@ -303,7 +303,7 @@ impl<'a> Draft<'a> {
     /// [`crate::Backend::mark`].
     pub fn mark(&mut self, new: Option<NewMark>) -> Option<Mark> {
         if let Some(new) = new.filter(|new| self.held(new.hold).is_some()) {
-            self.record.done = Some(Done {
+            self.record.done = Some(StoredMark {
                 token: new.token.get(),
                 since_ms: self.view.wall,
                 until_ms: self.after(new.keep),
@@ -322,15 +322,15 @@ impl<'a> Draft<'a> {
     /// shared hold serves several leases, and its sidecar must know that the token was made after they were asked for.
     ///
     /// # Errors
-    /// [`NoRoom::Tokens`].
-    pub fn pass_on(&mut self) -> Result<(), NoRoom> {
+    /// [`CapacityError::Tokens`].
+    pub fn hand_over(&mut self) -> Result<(), CapacityError> {
         let claims = &self.record.claims;
         // A lost holder may have a lock delay, which only the waiter knows.
         if claims.iter().any(Claim::is_held) {
             return Ok(());
         }
         let first = claims.iter().position(|claim| self.is_alive(claim));
-        let Some(first) = first.filter(|first| claims[*first].mode == Mode::Exclusive) else {
+        let Some(first) = first.filter(|first| claims[*first].mode == LockMode::Exclusive) else {
             return Ok(());
         };
         let token = self.next_token()?;
@@ -348,11 +348,11 @@ impl<'a> Draft<'a> {
 
     /// Passes on a key that was given to a dead waiter. If the next one is dead too, it then delays the others for a ttl at most,
     /// and not for the whole time of its place.
-    fn skip_dead_waiter(&mut self, lock_delay: Duration) -> Result<(), NoRoom> {
+    fn skip_dead_waiter(&mut self, lock_delay: Duration) -> Result<(), CapacityError> {
         let first = self.record.claims.first();
         if first.is_some_and(|claim| claim.is_given && self.has_expired(claim, lock_delay)) {
             self.tidy(lock_delay);
-            self.pass_on()?;
+            self.hand_over()?;
         }
         Ok(())
     }
@@ -369,7 +369,7 @@ impl<'a> Draft<'a> {
     }
 
     /// Removes the expired claims, also those of processes whose heartbeat is silent.
-    pub fn end_silent(&mut self) {
+    pub fn remove_expired(&mut self) {
         for claim in &self.record.claims {
             self.blocks_until(claim);
         }
@@ -386,23 +386,23 @@ impl<'a> Draft<'a> {
     }
 
     /// [`crate::Backend::inspect`].
-    pub fn inspect(&self) -> Inspection {
+    pub fn inspect(&self) -> KeyInspection {
         let claims = self.record.claims.iter();
         let (holders, waiters): (Vec<_>, Vec<_>) = claims
             .filter(|claim| self.is_alive(claim))
             .partition(|claim| claim.is_held());
-        Inspection {
+        KeyInspection {
             holders: holders.into_iter().map(|claim| self.shown(claim)).collect(),
             waiters: u32::try_from(waiters.len()).unwrap_or(u32::MAX),
         }
     }
 
     /// The oldest waiter that a hold in this mode blocks.
-    pub fn wanted(&self, mode: Mode) -> Option<(HoldId, Wanted)> {
+    pub fn wanted(&self, mode: LockMode) -> Option<(HoldId, RemoteWaiter)> {
         let places = self.record.claims.iter().filter(|claim| !claim.is_held());
         let mut blocked = places.filter(|place| !place.mode.is_compatible(mode));
         let place = blocked.find(|place| self.is_alive(place))?;
-        let wanted = Wanted {
+        let wanted = RemoteWaiter {
             mode: place.mode,
             age: self.age(place.since_ms),
         };
@@ -410,7 +410,7 @@ impl<'a> Draft<'a> {
     }
 
     /// Whether an attempt that waits would get the key now.
-    pub fn is_turn(&self, request: &Attempt) -> bool {
+    pub fn can_acquire(&self, request: &AcquireRequest) -> bool {
         self.obstacle(request).is_none()
     }
 
@@ -453,11 +453,11 @@ impl<'a> Draft<'a> {
 
     /// Larger than the last one, whatever the clock says. It is not below the clock, so that
     /// tokens also increase after the server was restored from an older state.
-    fn next_token(&self) -> Result<u64, NoRoom> {
+    fn next_token(&self) -> Result<u64, CapacityError> {
         let last = self.record.token.max(self.view.floor);
         let next = (last + 1).max(self.view.clock_token());
         if next > BackendToken::MAX.get() {
-            return Err(NoRoom::Tokens);
+            return Err(CapacityError::Tokens);
         }
         Ok(next)
     }
@@ -497,12 +497,12 @@ impl<'a> Draft<'a> {
     }
 
     fn life(&self, claim: &Claim) -> Life {
-        let View {
+        let UpdateContext {
             now, heartbeats, ..
         } = self.view;
         let seen = self.view.seen.unchanged_since(&claim.id, &claim.revision);
         let seen = seen.unwrap_or(now);
-        let own = seen.saturating_add(claim.lasts());
+        let own = seen.saturating_add(claim.lifetime());
         let by = |end| {
             if end > now {
                 Life::Until(end)
@@ -522,19 +522,21 @@ impl<'a> Draft<'a> {
             self.need(claim, false);
         }
         match heartbeats.state(anchor.id) {
-            Sighting::Unknown => Life::Until(own.max(now.saturating_add(claim.lasts()))),
+            HeartbeatState::Unknown => Life::Until(own.max(now.saturating_add(claim.lifetime()))),
             // The claim was written before a beat that expired, so it expired too.
-            Sighting::Stopped { beats, ttl, at }
-                if beats > anchor.beats && ttl >= claim.lasts() =>
+            HeartbeatState::Stopped { beats, ttl, at }
+                if beats > anchor.beats && ttl >= claim.lifetime() =>
             {
                 Life::Over(at)
             }
-            Sighting::Stopped { .. } => by(own),
-            Sighting::Own { until } => by(own.max(until)),
-            Sighting::Beats { since, ttl } => match by(own.max(since.saturating_add(ttl))) {
-                Life::Over(end) => Life::Unstopped(end),
-                life => life,
-            },
+            HeartbeatState::Stopped { .. } => by(own),
+            HeartbeatState::Own { until } => by(own.max(until)),
+            HeartbeatState::Beating { since, ttl } => {
+                match by(own.max(since.saturating_add(ttl))) {
+                    Life::Over(end) => Life::Unstopped(end),
+                    life => life,
+                }
+            }
         }
     }
 
@@ -547,7 +549,7 @@ impl<'a> Draft<'a> {
         let mut needs = self.needs.borrow_mut();
         match needs.iter_mut().find(|need| need.id == anchor.id) {
             Some(need) => need.must_stop |= must_stop,
-            None => needs.push(Need {
+            None => needs.push(HeartbeatQuery {
                 id: anchor.id,
                 ttl: claim.ttl,
                 must_stop,

@@ -12,8 +12,8 @@ use std::{
 use pawl_crds::conditions::reasons;
 use pawl_lock::{
     Backend, BackendError, FencingToken, Instant, Key,
-    backend::{Profile, Retry},
-    slot::{Retention, Terms},
+    backend::{BackendProfile, RetryAdvice},
+    slot::{RetentionStats, SlotConfig},
 };
 use tokio::sync::Notify;
 
@@ -21,7 +21,7 @@ use super::{health::Health, mailbox::Mailbox};
 use crate::{
     engine::{
         EngineError, SlotId,
-        settings::{BackendConfig, Settings},
+        settings::{BackendConfig, PolicySettings},
     },
     metrics::PolicyMetrics,
 };
@@ -31,14 +31,14 @@ const RARELY: Duration = Duration::from_secs(30);
 
 /// A backend that was opened for a policy, with the slots on it. A policy has at most one at a time.
 #[derive(Debug)]
-pub(crate) struct Service {
+pub(crate) struct PolicyBackend {
     pub(crate) backend: Opened,
     pub(crate) mailbox: Arc<Mailbox>,
     pub(crate) metrics: PolicyMetrics,
     /// The newest settings. Running leases keep the terms of their grant.
-    pub(crate) settings: RefCell<Rc<Settings>>,
+    pub(crate) settings: RefCell<Rc<PolicySettings>>,
     pub(crate) health: RefCell<Health>,
-    pub(crate) retention: RefCell<Retention>,
+    pub(crate) retention: RefCell<RetentionStats>,
     /// The largest token that this sidecar was granted.
     pub(crate) newest: Cell<FencingToken>,
     /// Asks the keeper to check the backend now.
@@ -64,7 +64,7 @@ pub(crate) struct Service {
 #[derive(Clone)]
 pub(crate) struct Opened {
     pub(crate) backend: Arc<dyn Backend>,
-    pub(crate) profile: Profile,
+    pub(crate) profile: BackendProfile,
     pub(crate) config: BackendConfig,
 }
 
@@ -74,12 +74,12 @@ impl std::fmt::Debug for Opened {
     }
 }
 
-impl Service {
+impl PolicyBackend {
     pub(crate) fn new(
         backend: Opened,
         mailbox: Mailbox,
         metrics: PolicyMetrics,
-        settings: Rc<Settings>,
+        settings: Rc<PolicySettings>,
     ) -> Self {
         Self {
             backend,
@@ -127,19 +127,19 @@ impl Service {
         }
     }
 
-    pub(crate) fn settings(&self) -> Rc<Settings> {
+    pub(crate) fn settings(&self) -> Rc<PolicySettings> {
         Rc::clone(&self.settings.borrow())
     }
 
     /// The terms of its slots. They retain nothing where other sidecars cannot ask for an idle hold.
-    pub(crate) fn terms(&self) -> Arc<Terms> {
+    pub(crate) fn terms(&self) -> Arc<SlotConfig> {
         let settings = self.settings.borrow();
-        if self.health.borrow().can_be_asked() && self.backend.profile.keeps_idle {
+        if self.health.borrow().can_be_asked() && self.backend.profile.supports_retention {
             return Arc::clone(&settings.terms);
         }
-        Arc::new(Terms {
+        Arc::new(SlotConfig {
             retain: Duration::ZERO,
-            ..Terms::clone(&settings.terms)
+            ..SlotConfig::clone(&settings.terms)
         })
     }
 
@@ -153,15 +153,15 @@ impl Service {
     /// configuration helps, or minutes have to pass.
     pub(crate) fn retry_after(&self, error: &BackendError) -> Duration {
         match error.retry() {
-            Retry::Backoff if error.reason() == Some(reasons::NODE_RESTARTED) => RARELY,
-            Retry::Backoff => self
+            RetryAdvice::Backoff if error.reason() == Some(reasons::NODE_RESTARTED) => RARELY,
+            RetryAdvice::Backoff => self
                 .settings
                 .borrow()
                 .terms
                 .retry
                 .max
                 .clamp(Duration::from_millis(100), Duration::from_mins(1)),
-            Retry::Rarely => RARELY,
+            RetryAdvice::Rarely => RARELY,
         }
     }
 }

@@ -13,7 +13,7 @@ use pawl_lock::BackendError;
 use tokio::{sync::Semaphore, task::yield_now};
 
 /// Joins requests `Q` into calls that answer each of them with an `A`.
-pub(super) struct Joint<Q, A> {
+pub(super) struct Batcher<Q, A> {
     max: usize,
     /// Limits the calls that are under way. Requests that arrive meanwhile are sent together.
     turns: Option<Arc<Semaphore>>,
@@ -32,7 +32,7 @@ type Requests<Q> = Arc<Mutex<Vec<Q>>>;
 /// The answers in the order of the requests. Each is taken once.
 type Answers<A> = Arc<Mutex<Vec<Option<A>>>>;
 
-impl<Q: Send + 'static, A: Send + 'static> Joint<Q, A> {
+impl<Q: Send + 'static, A: Send + 'static> Batcher<Q, A> {
     /// Joins at most `max` requests.
     pub(super) const fn new(max: usize) -> Self {
         Self {
@@ -54,7 +54,7 @@ impl<Q: Send + 'static, A: Send + 'static> Joint<Q, A> {
     /// return one answer for each request. Returns `None` if it returned fewer.
     ///
     /// Cancel safety: the call is made as long as one of its requests is waited for.
-    pub(super) async fn ask<F>(
+    pub(super) async fn submit<F>(
         &self,
         request: Q,
         send: impl FnOnce(Vec<Q>) -> F + Send + 'static,
@@ -135,7 +135,7 @@ mod tests {
     use std::time::Duration;
 
     use futures::future::join_all;
-    use pawl_lock::backend::Outcome;
+    use pawl_lock::backend::CallOutcome;
     use tokio::time::{sleep, timeout};
 
     use super::*;
@@ -149,51 +149,51 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn requests_of_one_turn_are_sent_together() {
-        let joint = Joint::new(100);
+        let joint = Batcher::new(100);
         for _ in 0..2 {
-            let answers = join_all((0..250).map(|number| joint.ask(number, echo))).await;
+            let answers = join_all((0..250).map(|number| joint.submit(number, echo))).await;
             for (number, answer) in (0..250).zip(answers) {
                 assert_eq!(answer, Some((number, if number < 200 { 100 } else { 50 })));
             }
         }
-        assert_eq!(joint.ask(7, echo).await, Some((7, 1)));
+        assert_eq!(joint.submit(7, echo).await, Some((7, 1)));
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_cancelled_request_leaves_the_others() {
-        let joint = Joint::new(100);
-        let first = timeout(Duration::from_millis(1), joint.ask(1, echo));
-        let (first, second) = tokio::join!(first, joint.ask(2, echo));
+        let joint = Batcher::new(100);
+        let first = timeout(Duration::from_millis(1), joint.submit(1, echo));
+        let (first, second) = tokio::join!(first, joint.submit(2, echo));
         assert!(first.is_err());
         assert_eq!(second, Some((2, 2)));
     }
 
     #[tokio::test(start_paused = true)]
     async fn requests_that_arrive_during_a_call_are_sent_together() {
-        let joint = Joint::in_turns(100);
+        let joint = Batcher::in_turns(100);
         let late = async |number| {
             sleep(Duration::from_millis(1)).await;
-            joint.ask(number, echo).await
+            joint.submit(number, echo).await
         };
-        let answers = tokio::join!(joint.ask(1, echo), late(2), late(3));
+        let answers = tokio::join!(joint.submit(1, echo), late(2), late(3));
         assert_eq!(answers, (Some((1, 1)), Some((2, 2)), Some((3, 2))));
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_cancelled_call_gives_up_its_turn() {
-        let joint = Joint::in_turns(100);
+        let joint = Batcher::in_turns(100);
         let stuck = |_| std::future::pending::<Vec<(u32, usize)>>();
-        let first = timeout(Duration::from_millis(1), joint.ask(1, stuck));
+        let first = timeout(Duration::from_millis(1), joint.submit(1, stuck));
         assert!(first.await.is_err());
-        let second = timeout(Duration::from_secs(5), joint.ask(2, echo));
+        let second = timeout(Duration::from_secs(5), joint.submit(2, echo));
         assert_eq!(second.await, Ok(Some((2, 1))));
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_missing_answer_is_none() {
-        let joint: Joint<u32, u32> = Joint::new(100);
+        let joint: Batcher<u32, u32> = Batcher::new(100);
         let first = |numbers: Vec<u32>| async move { numbers[..1].to_vec() };
-        let answers = join_all([joint.ask(1, first), joint.ask(2, first)]).await;
+        let answers = join_all([joint.submit(1, first), joint.submit(2, first)]).await;
         assert_eq!(answers, [Some(1), None]);
     }
 
@@ -202,7 +202,7 @@ mod tests {
         let errors: Vec<Result<(), _>> = for_each(BackendError::timeout(), 3);
         assert_eq!(errors.len(), 3);
         for error in errors.into_iter().map(Result::unwrap_err) {
-            assert_eq!(error.outcome(), Outcome::Unknown);
+            assert_eq!(error.outcome(), CallOutcome::Unknown);
         }
     }
 }

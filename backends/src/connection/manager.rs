@@ -1,7 +1,7 @@
 //! The connection of a backend to its server: one, which all calls share.
 //!
 //! It is made when it is first needed. It is *left* when it breaks, when its server answers "not here any more", or when it leaves
-//! calls unanswered for a fraction of the shortest ttl ([`Patience`]). The next call makes a new one, to the next member of a cluster.
+//! calls unanswered for a fraction of the shortest ttl ([`ResponseTimeout`]). The next call makes a new one, to the next member of a cluster.
 //! Calls wait a moment for it; during the [`backoff`] after several failures they fail at once, with the reason of the last one.
 //!
 //! So the number of sockets is bounded: one in use, one being connected, and those that a call still waits for. A call whose future
@@ -21,7 +21,7 @@ use parking_lot::Mutex;
 use pawl_kit::secrets::{Fingerprint, Secret};
 use pawl_lock::{
     BackendError,
-    backend::{Category, Outcome},
+    backend::{CallOutcome, ErrorCategory},
 };
 use tokio::{
     sync::watch,
@@ -30,8 +30,8 @@ use tokio::{
 };
 use tokio_util::sync::CancellationToken;
 
-use super::{backoff, patience::Patience};
-pub(crate) use open::Open;
+use super::{backoff, response_timeout::ResponseTimeout};
+pub(crate) use open::OpenConnection;
 
 mod open;
 #[cfg(test)]
@@ -43,11 +43,11 @@ const REDIAL_WAIT: Duration = Duration::from_millis(250);
 const DOWN_AFTER: u32 = 3;
 /// How many attempts follow each other quickly after a connection, although the server refuses the configuration.
 const QUICK_RETRIES: u32 = 6;
-/// How often [`Link::keep_up`] probes the connection, so that a silent one is found before a call needs it.
+/// How often [`ConnectionManager::maintain`] probes the connection, so that a silent one is found before a call needs it.
 const PROBE_EVERY: Duration = Duration::from_secs(5);
 
 /// Reads a value that may change, or may be unavailable for a while.
-pub type Source<T> = Arc<dyn Fn() -> Result<T, BackendError> + Send + Sync>;
+pub type ValueSource<T> = Arc<dyn Fn() -> Result<T, BackendError> + Send + Sync>;
 
 /// A user of a server.
 #[derive(Clone, Debug)]
@@ -59,7 +59,7 @@ pub struct Login {
 }
 
 /// Makes connections to a server, or to the members of a cluster.
-pub trait Dial: Send + Sync + 'static {
+pub trait Dialer: Send + Sync + 'static {
     /// A connection that is ready for calls.
     type Connection: Send + Sync + 'static;
 
@@ -81,7 +81,7 @@ pub trait Dial: Send + Sync + 'static {
     ) -> impl Future<Output = Result<Self::Connection, BackendError>> + Send;
 
     /// Makes a cheap call, and returns whether it succeeded.
-    fn probe(_: &Open<Self::Connection>) -> impl Future<Output = bool> + Send {
+    fn probe(_: &OpenConnection<Self::Connection>) -> impl Future<Output = bool> + Send {
         std::future::ready(false)
     }
 }
@@ -93,18 +93,18 @@ pub(crate) const fn step(members: usize) -> Duration {
 }
 
 /// A server, and at most one connection to it. Clones share the connection; it is closed with the last one.
-pub struct Link<D: Dial> {
+pub struct ConnectionManager<D: Dialer> {
     shared: Arc<Shared<D>>,
     /// Make connections and watch them, so that neither depends on a caller.
     tasks: Arc<Mutex<JoinSet<()>>>,
 }
 
-struct Shared<D: Dial> {
+struct Shared<D: Dialer> {
     dial: D,
-    patience: Arc<Patience>,
+    patience: Arc<ResponseTimeout>,
     phase: watch::Sender<Phase<D::Connection>>,
     /// The connection before this attempt, if it fell silent. It is used again if it answers while no other can be made.
-    slow: Mutex<Option<Arc<Open<D::Connection>>>>,
+    slow: Mutex<Option<Arc<OpenConnection<D::Connection>>>>,
     was_up: AtomicBool,
     /// The failed attempts since the last connection.
     failures: AtomicU32,
@@ -116,22 +116,22 @@ enum Phase<C> {
     Down,
     Dialling,
     /// There is a connection, which may have been left since.
-    Up(Arc<Open<C>>),
+    Up(Arc<OpenConnection<C>>),
     /// The backoff lasts until this instant. Calls fail with this error, which this version of the files caused.
     Paused(Instant, BackendError, Option<Fingerprint>),
 }
 
 /// An answer, and whether its call was repeated.
-pub struct Asked<T> {
+pub struct CallResult<T> {
     /// The answer.
-    pub answer: T,
+    pub response: T,
     /// Whether the call was sent twice, and the other one may still arrive.
     pub is_repeated: bool,
 }
 
-impl<D: Dial> Link<D> {
+impl<D: Dialer> ConnectionManager<D> {
     /// A link that connects at its first call.
-    pub(crate) fn to(dial: D, patience: Arc<Patience>) -> Self {
+    pub(crate) fn to(dial: D, patience: Arc<ResponseTimeout>) -> Self {
         let shared = Shared {
             dial,
             patience,
@@ -157,7 +157,7 @@ impl<D: Dial> Link<D> {
     }
 
     /// The connection, if there is one now.
-    pub(crate) fn current(&self) -> Option<Arc<Open<D::Connection>>> {
+    pub(crate) fn current(&self) -> Option<Arc<OpenConnection<D::Connection>>> {
         match &*self.shared.phase.borrow() {
             Phase::Up(open) if open.is_in_use() => Some(Arc::clone(open)),
             _ => None,
@@ -167,8 +167,8 @@ impl<D: Dial> Link<D> {
     /// Returns the connection, and makes one if there is none. Cancel safe.
     ///
     /// # Errors
-    /// The reason why there is no connection. No call was made, so the outcome is [`Outcome::NotApplied`].
-    pub async fn connection(&self) -> Result<Arc<Open<D::Connection>>, BackendError> {
+    /// The reason why there is no connection. No call was made, so the outcome is [`CallOutcome::NotApplied`].
+    pub async fn connection(&self) -> Result<Arc<OpenConnection<D::Connection>>, BackendError> {
         match self.current() {
             Some(open) => Ok(open),
             // Boxed, because it is rare.
@@ -176,7 +176,7 @@ impl<D: Dial> Link<D> {
         }
     }
 
-    async fn next_connection(&self) -> Result<Arc<Open<D::Connection>>, BackendError> {
+    async fn next_connection(&self) -> Result<Arc<OpenConnection<D::Connection>>, BackendError> {
         let patient_until = Instant::now() + REDIAL_WAIT;
         let mut phases = self.shared.phase.subscribe();
         self.begin_dialling();
@@ -226,8 +226,8 @@ impl<D: Dial> Link<D> {
     }
 
     /// Leaves a connection that turned out to be useless, and begins the backoff as if it could not have been made.
-    pub(crate) fn failed(&self, open: &Open<D::Connection>, error: &BackendError) {
-        open.leave();
+    pub(crate) fn failed(&self, open: &OpenConnection<D::Connection>, error: &BackendError) {
+        open.discard();
         let is_last = matches!(&*self.shared.phase.borrow(), Phase::Up(last) if !last.is_in_use());
         if is_last {
             let files = self.shared.dial.files();
@@ -240,12 +240,12 @@ impl<D: Dial> Link<D> {
         self.tasks.lock().abort_all();
         self.shared.slow.lock().take();
         if let Phase::Up(open) = self.shared.phase.send_replace(Phase::Down) {
-            open.leave();
+            open.discard();
         }
     }
 
     /// Waits until there is a connection, however many attempts that takes. Cancel safe.
-    pub(crate) async fn opened(&self) -> Arc<Open<D::Connection>> {
+    pub(crate) async fn opened(&self) -> Arc<OpenConnection<D::Connection>> {
         loop {
             if let Ok(open) = self.connection().await {
                 return open;
@@ -257,11 +257,11 @@ impl<D: Dial> Link<D> {
     }
 
     /// Keeps a connection up, so that notifications arrive, and probes it. Never returns.
-    pub async fn keep_up(&self) {
+    pub async fn maintain(&self) {
         loop {
             let open = self.opened().await;
-            while timeout(PROBE_EVERY, open.is_left()).await.is_err() {
-                open.left.run_until_cancelled(D::probe(&open)).await;
+            while timeout(PROBE_EVERY, open.discarded()).await.is_err() {
+                open.discarded.run_until_cancelled(D::probe(&open)).await;
             }
         }
     }
@@ -270,7 +270,7 @@ impl<D: Dial> Link<D> {
     /// a server that is merely slow fails no call.
     pub(crate) async fn answered<T>(
         &self,
-        open: &Open<D::Connection>,
+        open: &OpenConnection<D::Connection>,
         answer: impl Future<Output = T>,
     ) -> Option<T> {
         let replaced = async {
@@ -285,20 +285,20 @@ impl<D: Dial> Link<D> {
     }
 
     /// Makes a call, and repeats it on another connection if the first one breaks, is left or falls silent. The first answer counts,
-    /// so a server that is only slow may still answer on the first connection. The call must be idempotent, and use [`Open::awaits`].
+    /// so a server that is only slow may still answer on the first connection. The call must be idempotent, and use [`OpenConnection::awaits`].
     ///
     /// # Errors
-    /// The earlier one. [`Outcome::Unknown`] where either call may have had its effect.
-    pub async fn ask<T, F>(
+    /// The earlier one. [`CallOutcome::Unknown`] where either call may have had its effect.
+    pub async fn call<T, F>(
         &self,
-        call: impl Fn(Arc<Open<D::Connection>>) -> F,
-    ) -> Result<Asked<T>, BackendError>
+        call: impl Fn(Arc<OpenConnection<D::Connection>>) -> F,
+    ) -> Result<CallResult<T>, BackendError>
     where
         F: Future<Output = Result<T, BackendError>>,
     {
         let asked = |is_repeated| {
-            move |answer| Asked {
-                answer,
+            move |answer| CallResult {
+                response: answer,
                 is_repeated,
             }
         };
@@ -315,7 +315,7 @@ impl<D: Dial> Link<D> {
         let second = Box::pin(async { call(self.connection().await?).await });
         let (sooner, later) = match failed {
             Some(error) => {
-                open.leave();
+                open.discard();
                 (Err(error), Either::Left(second))
             }
             None => future::select(first, second).await.factor_first(),
@@ -325,14 +325,14 @@ impl<D: Dial> Link<D> {
             Err(error) => error,
         };
         match later.await {
-            Ok(answer) => Ok(asked(error.outcome() == Outcome::Unknown)(answer)),
-            Err(later) if later.outcome() == Outcome::NotApplied => Err(error),
-            Err(_) => Err(error.with_outcome(Outcome::Unknown)),
+            Ok(answer) => Ok(asked(error.outcome() == CallOutcome::Unknown)(answer)),
+            Err(later) if later.outcome() == CallOutcome::NotApplied => Err(error),
+            Err(_) => Err(error.with_outcome(CallOutcome::Unknown)),
         }
     }
 }
 
-impl<D: Dial> Shared<D> {
+impl<D: Dialer> Shared<D> {
     /// Makes a connection after a pause, and watches it for as long as it is used.
     async fn connect(self: Arc<Self>, pause: Duration) {
         if !pause.is_zero() {
@@ -345,24 +345,25 @@ impl<D: Dial> Shared<D> {
         }
     }
 
-    async fn serve(&self, open: Open<D::Connection>) {
+    async fn serve(&self, open: OpenConnection<D::Connection>) {
         let open = Arc::new(open);
         self.slow.lock().take();
         self.was_up.store(true, Ordering::Relaxed);
         self.failures.store(0, Ordering::Relaxed);
         let watched = Arc::downgrade(&open);
         self.phase.send_replace(Phase::Up(open));
-        Open::watch(watched, &self.patience).await;
+        OpenConnection::watch(watched, &self.patience).await;
     }
 
-    async fn try_members(&self) -> Result<Open<D::Connection>, BackendError> {
+    async fn try_members(&self) -> Result<OpenConnection<D::Connection>, BackendError> {
         let members = self.dial.members();
-        let mut last = BackendError::refused(Category::Config, "the policy names no server");
+        let mut last =
+            BackendError::not_applied(ErrorCategory::Config, "the policy names no server");
         for _ in 0..members {
             let member = self.tried.fetch_add(1, Ordering::Relaxed) % members;
             let left = CancellationToken::new();
             match self.dial.dial(member, &left).await {
-                Ok(connection) => return Ok(Open::new(connection, left)),
+                Ok(connection) => return Ok(OpenConnection::new(connection, left)),
                 Err(error) => last = error,
             }
         }
@@ -387,9 +388,10 @@ impl<D: Dial> Shared<D> {
             backoff::after(failures, error.category())
         } else {
             // Holds with a short ttl must outlive a switch-over.
-            backoff::after(failures, Category::Connection).min(self.patience.get(Instant::now()))
+            backoff::after(failures, ErrorCategory::Connection)
+                .min(self.patience.get(Instant::now()))
         };
-        let error = error.with_outcome(Outcome::NotApplied);
+        let error = error.with_outcome(CallOutcome::NotApplied);
         self.phase
             .send_replace(Phase::Paused(Instant::now() + pause, error, files));
         async move {
@@ -408,7 +410,7 @@ impl<D: Dial> Shared<D> {
     }
 }
 
-impl<D: Dial> Clone for Link<D> {
+impl<D: Dialer> Clone for ConnectionManager<D> {
     fn clone(&self) -> Self {
         Self {
             shared: Arc::clone(&self.shared),
@@ -419,5 +421,5 @@ impl<D: Dial> Clone for Link<D> {
 
 /// Whether the connection ended before the answer.
 fn is_broken(error: &BackendError) -> bool {
-    error.category() == Category::Connection && error.outcome() == Outcome::Unknown
+    error.category() == ErrorCategory::Connection && error.outcome() == CallOutcome::Unknown
 }
