@@ -1,21 +1,22 @@
-//! The contract of a backend: one trait for all of them.
+//! The [`Backend`] trait, which every lock server is accessed through, and its message types.
 //!
-//! The contract fits very different servers: a script in Redis, a majority of Redis nodes, a session lock or a row in
-//! Postgres, a [record](crate::record) in every server that
-//! compares and swaps. They share the *attempt*: named by a [`HoldId`], it is requested, may wait in a
-//! queue, becomes a hold, is renewed, and is released.
+//! The implementations differ widely: scripts in Redis, a majority of Redis nodes, rows in
+//! Postgres, or a [record](crate::record) in any store that supports compare-and-swap. What they
+//! have in common is the *attempt*. An attempt is identified by a [`HoldId`]. It is requested, may
+//! wait in a queue, becomes a hold, and is then renewed and released.
 //!
 //! # Rules for every method
-//! * **Idempotent by [`HoldId`].** Repeating a call with the same id has the same outcome, so that a lost answer can be
-//!   read back by a retry. An acquire of a hold that is already held extends it by `ttl` from now and returns the token
-//!   that it was first granted with.
-//! * **An error says whether the call may have taken effect** ([`BackendError::outcome`]). When in doubt it is
-//!   [`CallOutcome::Unknown`].
-//! * **Cancel safety:** dropping a future leaves the outcome unknown, but never the backend in a state that a later
-//!   call cannot repair. The caller applies the timeout.
-//! * **No retries inside**, except to read back an outcome or to follow a redirect: the caller retries, because only it
-//!   knows which requests are still wanted.
-//! * Every call is one round trip where the server allows it; `docs/development/servers.md` states the number.
+//! * **Calls are idempotent per [`HoldId`].** Repeating a call with the same id has the same
+//!   outcome, so a retry can recover a lost response. Acquiring a hold that the attempt already has
+//!   extends it to `ttl` from now, and returns its original token.
+//! * **Errors state whether the call may have taken effect** ([`BackendError::outcome`]). If the
+//!   backend cannot tell, the outcome is [`CallOutcome::Unknown`].
+//! * **Calls can be cancelled.** Dropping a future leaves the outcome unknown, but never leaves the
+//!   backend in a state that a later call cannot repair. Timeouts are applied by the caller.
+//! * **Backends do not retry**, except to determine an outcome or to follow a redirect. Retries are
+//!   up to the caller, because only it knows which requests are still needed.
+//! * **Each call takes one round trip** where the server allows it. `docs/development/servers.md`
+//!   lists the actual numbers.
 
 use std::{future::Future, pin::Pin, sync::Arc, time::Duration};
 
@@ -33,280 +34,311 @@ use crate::{
 
 mod error;
 
-/// A lock service, bound to one scope (namespace and policy, or prefix) that separates its keys from those of others.
+/// A client of a lock server. Each instance is bound to one scope (a namespace and policy, or a
+/// custom prefix), which separates its keys from those of other policies.
 #[async_trait]
 pub trait Backend: Send + Sync + 'static {
-    /// The backend's properties. They are constant.
+    /// Returns the backend's properties, which never change.
     fn profile(&self) -> BackendProfile;
 
     /// Requests a hold.
     ///
-    /// Granted if no hold of another id conflicts (by [`LockMode::is_compatible`]), the lock delay of a lost holder has
-    /// passed and, under [`QueueOrder::Fifo`], no older place in the queue conflicts. Otherwise busy. With
-    /// [`AcquireRequest::queue_entry`], a busy attempt then has a place in the queue (an existing place is kept, or is given
-    /// the new age), the holder's sidecar receives [`BackendEvent::Wanted`], and this sidecar receives
-    /// [`BackendEvent::MayBeFree`] when it should ask again. Without it, the attempt gives up any place that it had.
+    /// The hold is granted if all of the following are true:
+    /// * No hold with another id conflicts (see [`LockMode::is_compatible`]).
+    /// * The lock delay of any lost holder has passed.
+    /// * Under [`QueueOrder::Fifo`], no older queue entry conflicts.
     ///
-    /// The grant's token is larger than every token granted before it for this key, also across restarts, expiry and
-    /// loss of the server's memory (as far as [`SafetyClass`] promises).
+    /// Otherwise the response is [`AcquireResponse::Busy`]. If [`AcquireRequest::queue_entry`] is
+    /// set, the attempt is then queued; an existing entry is kept, or updated to the new age. The
+    /// holder's sidecar receives [`BackendEvent::Wanted`], and this sidecar receives
+    /// [`BackendEvent::MayBeFree`] when it should retry. If it is not set, any existing queue entry
+    /// of the attempt is removed.
+    ///
+    /// The granted token is larger than all earlier tokens of this key, even across restarts,
+    /// expiry and loss of the server's data (within the limits of the [`SafetyClass`]).
     async fn acquire(&self, request: &AcquireRequest) -> Result<AcquireResponse, BackendError>;
 
-    /// Extends a hold to `ttl` from now if it still belongs to this id, and otherwise answers [`RenewResponse::NotOwner`]. It
-    /// never acquires a free key, because a hold that ended stays ended.
+    /// Extends a hold to `ttl` from now, or returns [`RenewResponse::NotOwner`] if this id no
+    /// longer has it. A renewal never acquires a free key: a hold that has ended cannot be revived.
     async fn renew(&self, request: &RenewRequest) -> Result<RenewResponse, BackendError>;
 
-    /// Releases a hold (compare-and-delete by id), notifies the next waiter in the queue, and makes the attempt
-    /// [`ReleaseRequest::next`], in the same round trip where the server allows it.
+    /// Releases a hold if it still belongs to this id, notifies the next waiter in the queue, and
+    /// then performs the acquire in [`ReleaseRequest::next`]. All of this takes one round trip
+    /// where the server allows it.
     async fn release(&self, request: &ReleaseRequest) -> Result<ReleaseResponse, BackendError>;
 
-    /// Removes what an attempt may have left at the backend: a hold whose grant was not confirmed, or a place in the
-    /// queue.
+    /// Removes whatever an attempt may have left at the backend: a queue entry, or a hold that the
+    /// sidecar may not know about.
     ///
-    /// [`AbandonResponse::Settled`] promises more than that neither exists now: *no earlier call of this id that is still in
-    /// flight can take effect later* (because of a tombstone, the order of one connection, or the end of a session). A
-    /// backend that cannot promise this answers [`AbandonResponse::Unsettled`], and is asked again until the ttl has passed.
+    /// [`AbandonResponse::Settled`] also guarantees that *no earlier call with this id can take
+    /// effect later*. A backend can ensure this with a tombstone, through the ordering of one
+    /// connection, or by ending a session. If it cannot, it returns [`AbandonResponse::Unsettled`],
+    /// and the caller retries until any late effect must have expired.
     async fn abandon(&self, request: &AbandonRequest) -> Result<AbandonResponse, BackendError>;
 
-    /// Reads the holders of a key and the number of waiters, as the backend knows them.
+    /// Returns the holders of a key and the number of waiters, as known to the backend.
     async fn inspect(&self, key: &Key) -> Result<KeyInspection, BackendError>;
 
-    /// Checks that `token` is at least the highest that was ever presented here for `key`, and remembers the highest,
-    /// in one atomic step that all sidecars of the scope share.
+    /// Checks that `token` is at least as high as every token previously presented for `key`, and
+    /// stores the highest one. The check and the update are one atomic step across all sidecars of
+    /// the scope.
     async fn fence(&self, key: &Key, token: FencingToken) -> Result<FenceResult, BackendError>;
 
-    /// Answers the mark of a key, if it has one whose time has not passed. The answer reflects every mark that was answered before.
+    /// Returns the key's mark, unless it has none or the mark has expired. The result reflects
+    /// every earlier `mark` call that has completed.
     ///
-    /// With `new`, it first writes that mark, in one atomic step with the check that [`NewMark::hold`] still holds the key. So the
-    /// next holder sees the mark, or the mark is never written. No other call reads or changes marks.
+    /// If `new` is given, that mark is written first, atomically with a check that
+    /// [`NewMark::hold`] still holds the key. Therefore either the next holder sees the mark, or it
+    /// is never written. No other method reads or changes marks.
     async fn mark(&self, key: &Key, new: Option<NewMark>) -> Result<Option<Mark>, BackendError>;
 
-    /// Checks the server and its configuration. Returns what is unsafe there, or an error if the server cannot be
-    /// reached. Called at start, after a reconnect and periodically. While a fatal finding persists, `acquire` fails
-    /// with [`ErrorCategory::Unsafe`].
+    /// Checks the server's configuration, and returns the problems found. Fails if the server is
+    /// unreachable.
+    ///
+    /// This is called at startup, after a reconnect, and periodically. While a fatal finding
+    /// persists, `acquire` fails with [`ErrorCategory::Unsafe`].
     async fn check(&self) -> Result<Vec<Finding>, BackendError>;
 
-    /// Applies the policy's new default and longest ttl. Existing holds and calls in flight keep theirs. The default
-    /// does nothing, for backends that derive nothing from these times.
+    /// Applies a change to the policy's default and maximum ttl. Existing holds and calls in flight
+    /// are not affected. The default implementation does nothing, which suits backends that do not
+    /// depend on these values.
     fn set_ttls(&self, ttl: Ttl, max_ttl: Ttl) {
         let _ = (ttl, max_ttl);
     }
 
-    /// Closes its connections, because the sidecar has had no use for it for a while. What it has learned about the server stays, and
-    /// the next call connects again with all checks of a start. The caller drops [`Backend::run`] until then.
+    /// Closes the backend's connections, because the sidecar has not used it for a while. The
+    /// backend keeps what it has learned about the server. The next call reconnects, and repeats
+    /// all startup checks. Until then, the caller drops the future of [`Backend::run`].
     ///
-    /// Returns false, and closes nothing, if it must stay connected or has background work to finish.
+    /// Returns `false` without closing anything if the backend must stay connected or has
+    /// background work to finish.
     fn disconnect(&self) -> bool {
         false
     }
 
-    /// Runs the background work of the backend (subscriptions, keepalives, reconnects) and sends its events to
-    /// `events`. It ends only when it is dropped, which is safe at any time. Without it, waiters depend on the slow
-    /// poll alone.
+    /// Runs the backend's background work (subscriptions, keepalives and reconnects), and sends its
+    /// events to `events`.
+    ///
+    /// The future never completes, and can safely be dropped at any time. While it is not running,
+    /// waiters have to rely on polling.
     fn run(
         self: Arc<Self>,
         events: Arc<dyn EventHandler>,
     ) -> Pin<Box<dyn Future<Output = ()> + Send>>;
 }
 
-/// Requests a hold.
+/// The request for [`Backend::acquire`].
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct AcquireRequest {
     /// The key to lock.
     pub key: Key,
     /// The id of the attempt.
     pub hold: HoldId,
-    /// Exclusive or shared.
+    /// Whether the hold is exclusive or shared.
     pub mode: LockMode,
     /// How long the server keeps the hold if it is not renewed.
     pub ttl: Ttl,
-    /// Whether older places in the queue go first.
+    /// Whether older queue entries take precedence.
     pub order: QueueOrder,
-    /// The place to take if the key is not free; `None` if the attempt does not queue.
+    /// The queue entry to create or refresh if the key is busy, or `None` to not queue.
     pub queue_entry: Option<QueueEntry>,
-    /// The time after the loss of a holder for which the key is not granted. A holder is lost if its hold ended by
-    /// expiry or a broken session, not by release. The time counts from the expiry, or, if the server does not know it,
-    /// from when the end was first seen.
+    /// How long the key stays closed after a holder was lost, meaning that its hold ended by expiry
+    /// or a broken session instead of a release. The delay counts from the expiry or, if the server
+    /// does not know that time, from when the loss was first observed.
     pub lock_delay: Duration,
     /// The display name of the requester.
     pub owner: Owner,
-    /// Whether its sidecar may keep the hold for a while without a lease. The backend shows that to others, see
+    /// Whether the sidecar may retain the hold without a lease. Other sidecars see this as
     /// [`Holder::may_be_idle`].
     pub may_idle: bool,
 }
 
-/// A place in the queue.
+/// An attempt's entry in the backend's queue for a key.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct QueueEntry {
-    /// How long the caller has waited so far. The queue is ordered by the server's clock less this age, so that a place
-    /// that is requested late still counts from the caller's arrival. A backend whose queue cannot be backdated uses
-    /// the order of the requests, and its page in `docs/backends` says so.
+    /// How long the caller has waited so far. The queue is ordered by the server's time minus this
+    /// age, so an entry that is created late still counts from the caller's arrival. A backend that
+    /// cannot backdate entries uses the order of the requests instead, and says so on its page in
+    /// `docs/backends`.
     pub age: Duration,
-    /// How long the place lasts without another request: the place of a dead sidecar must not block the queue.
+    /// How long the entry lasts unless it is refreshed, so that a dead sidecar cannot block the
+    /// queue.
     pub ttl: Duration,
-    /// The number of this request among those of the attempt, for [`BackendEvent::Granted`].
+    /// The sequence number of this request within the attempt. [`BackendEvent::Granted`] echoes it.
     pub sequence: u32,
 }
 
-/// The answer to an acquire.
+/// The response to [`Backend::acquire`].
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum AcquireResponse {
-    /// The hold belongs to this attempt. Its ttl counts from the instant before the request.
+    /// The attempt now has the hold. Its ttl counts from just before the request was sent.
     Granted(HoldGrant),
-    /// Another hold, or an older place in the queue, conflicts.
+    /// The key is unavailable because of another hold, an older queue entry or a lock delay.
     Busy(BusyInfo),
 }
 
-/// A hold that was granted.
+/// The details of a granted hold.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct HoldGrant {
-    /// Its token.
+    /// The token that the backend assigned to the hold.
     pub token: BackendToken,
-    /// The key's last token before this one, if the backend reports it. It shows whether another sidecar held the key since this
-    /// one did.
+    /// The key's previous token, if the backend reports it. It shows whether another sidecar has
+    /// held the key since this one last did.
     pub previous: Option<BackendToken>,
-    /// The session that the hold belongs to, or 0 if the backend has no sessions. See [`BackendEvent::SessionLost`].
+    /// The session that the hold belongs to, or 0 if the backend has no sessions. See
+    /// [`BackendEvent::SessionLost`].
     pub session: u64,
-    /// How long the server keeps the hold, counted from the instant before the request; `None` means the request's ttl.
-    /// A backend whose holds share a lease sets it, because the lease may be older than the request.
+    /// How long the server keeps the hold, counted from just before the request was sent. `None`
+    /// means the requested ttl. A backend sets this if the hold may last less than that, for
+    /// example because it depends on a heartbeat that is older than the request.
     pub valid_for: Option<Duration>,
-    /// The oldest other waiter that this hold blocks.
+    /// The oldest remote waiter that this hold blocks.
     pub wanted: Option<RemoteWaiter>,
 }
 
-/// The key is not free.
+/// Why a key is unavailable, and when to retry.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct BusyInfo {
-    /// The holder, if there is one: the key may also be free and reserved for the head of the queue, or in its lock
-    /// delay.
+    /// The current holder. `None` if nobody holds the key, but it is reserved for the head of the
+    /// queue or is in its lock delay.
     pub holder: Option<Holder>,
-    /// The number of places ahead, if the backend knows it.
+    /// The number of queue entries ahead of this attempt, if the backend knows it.
     pub ahead: Option<u32>,
-    /// When to ask again at the latest (the holder's ttl, the end of the lock delay), if known.
+    /// The longest time worth waiting before a retry, if known. This is typically the holder's
+    /// remaining ttl or the remaining lock delay.
     pub retry_in: Option<Duration>,
-    /// Whether all that blocks the attempt has expired by the wall clocks, while this process has not yet observed it for long
-    /// enough. A hint that the key is free after `retry_in`; always false where the server ends holds.
+    /// Whether everything that blocks the attempt has expired according to the wall clock, although
+    /// this process has not yet observed it for long enough to take over. This hints that the key
+    /// will be free after `retry_in`. Always false if the server expires holds itself.
     pub is_overdue: bool,
 }
 
-/// A holder as the backend reports it. Its times come from the server's clock and are good for display and retry hints
-/// only.
+/// A holder, as reported by the backend. Its times come from the server's clock, and are suitable
+/// only for display and retry hints.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Holder {
-    /// Its display name.
+    /// The holder's display name.
     pub owner: Owner,
-    /// Its mode.
+    /// Whether it holds the key exclusively or shared.
     pub mode: LockMode,
-    /// Its token, if the backend shows it.
+    /// The token of its hold, if the backend reports it.
     pub token: Option<BackendToken>,
     /// How long it has held the key, by the server's clock.
     pub held_for: Option<Duration>,
-    /// The time until its hold ends if it is not renewed.
+    /// The time until its hold expires unless it is renewed.
     pub expires_in: Option<Duration>,
-    /// Whether its sidecar may keep the hold without a lease. It releases such a hold as soon as another sidecar waits.
+    /// Whether its sidecar may be retaining the hold without a lease. Such a hold is released as
+    /// soon as another sidecar queues for the key.
     pub may_be_idle: bool,
 }
 
-/// Another sidecar wants the key.
+/// A waiter at another sidecar.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct RemoteWaiter {
-    /// The mode that it asks for.
+    /// The mode that it requested.
     pub mode: LockMode,
     /// How long it has been waiting.
     pub age: Duration,
 }
 
-/// Extends a hold.
+/// The request for [`Backend::renew`].
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct RenewRequest {
     /// The locked key.
     pub key: Key,
     /// The id of the hold.
     pub hold: HoldId,
-    /// Its mode.
+    /// The mode in which the hold was acquired.
     pub mode: LockMode,
-    /// Its token.
+    /// The hold's current token.
     pub token: BackendToken,
-    /// The new ttl, from now.
+    /// The new ttl, counted from now.
     pub ttl: Ttl,
     /// The display name of the current owner.
     pub owner: Owner,
-    /// Whether the hold gets a new token, larger than all that were granted for the key before. A shared hold needs one
-    /// before it serves a new lease, because other sidecars may have acquired shared holds in the meantime.
+    /// Whether to assign a new token that is larger than all earlier tokens of the key. A shared
+    /// hold needs one before it serves a new lease, because other sidecars may have acquired shared
+    /// holds in the meantime.
     pub needs_new_token: bool,
-    /// Whether the server must look at this very hold. A renewal that all holds share does not show that one was deleted.
+    /// Whether the server must check this specific hold. Otherwise the backend may just write its
+    /// shared heartbeat, which would not reveal that the hold was deleted.
     pub is_confirming: bool,
 }
 
-/// The answer to a renewal.
+/// The response to [`Backend::renew`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum RenewResponse {
-    /// Extended by the request's ttl from the instant before the request.
+    /// The hold was extended. Its ttl counts from just before the request was sent.
     Extended {
-        /// The oldest other waiter that this hold blocks.
+        /// The oldest remote waiter that this hold blocks.
         wanted: Option<RemoteWaiter>,
-        /// The new token, present exactly if [`RenewRequest::needs_new_token`] is set.
+        /// The new token, if [`RenewRequest::needs_new_token`] was set.
         token: Option<BackendToken>,
-        /// As [`Granted::valid_for`].
+        /// See [`HoldGrant::valid_for`].
         valid_for: Option<Duration>,
     },
-    /// The hold does not belong to this id, or no longer does.
+    /// This id does not have the hold, or no longer has it.
     NotOwner,
 }
 
-/// Releases a hold.
+/// The request for [`Backend::release`].
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ReleaseRequest {
     /// The locked key.
     pub key: Key,
     /// The id of the hold.
     pub hold: HoldId,
-    /// Its mode.
+    /// The mode in which the hold was acquired.
     pub mode: LockMode,
-    /// Its token.
+    /// The hold's current token.
     pub token: BackendToken,
-    /// An attempt to make in the same step, after the release, for the next local waiter. It is used where that waiter
-    /// must not overtake a remote one.
+    /// An acquire for the next local waiter, to perform right after the release and in the same
+    /// step. This lets that waiter take its turn in the queue without overtaking a remote one.
     pub next: Option<AcquireRequest>,
-    /// How long the key stays closed, for the rest of a `minHold`. Other calls see a holder for that time, which no call renews and
-    /// no lock delay follows. It is zero for a shared hold, and if there is a `next`.
+    /// How long the key stays closed after the release, to complete a `minHold`. Other attempts see
+    /// a holder during that time. It cannot be renewed, and no lock delay follows it. Always zero
+    /// for a shared hold, or if `next` is set.
     pub remaining_min_hold: Duration,
 }
 
-/// The answer to a release.
+/// The response to [`Backend::release`].
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ReleaseResponse {
-    /// Whether the hold still belonged to this id. It may be wrong if the call was repeated, so no answer to an owner depends on it.
+    /// Whether the hold still belonged to this id. This may be wrong if the call was retried, so
+    /// nothing that is reported to an owner depends on it.
     pub was_owner: bool,
-    /// The answer to [`ReleaseRequest::next`]. It may be missing if the server had no room for that.
+    /// The response to [`ReleaseRequest::next`]. It may be missing if the server had no capacity
+    /// for that acquire.
     pub next: Option<AcquireResponse>,
 }
 
-/// Removes what an attempt may have left at the backend.
+/// The request for [`Backend::abandon`].
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct AbandonRequest {
     /// The key that the attempt was for.
     pub key: Key,
     /// The id of the attempt.
     pub hold: HoldId,
-    /// Its mode.
+    /// The mode that the attempt requested.
     pub mode: LockMode,
-    /// The ttl that it asked for. No effect of the attempt outlasts it.
+    /// The ttl that the attempt requested. No call of the attempt has an effect that lasts longer.
     pub ttl: Ttl,
 }
 
-/// The answer to an abandonment.
+/// The response to [`Backend::abandon`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum AbandonResponse {
-    /// Neither a hold nor a place exists, and no call in flight can create one.
+    /// The attempt has neither a hold nor a queue entry, and no call in flight can create one.
     Settled,
-    /// Neither exists now, but a call in flight may still take effect.
+    /// The attempt has neither a hold nor a queue entry now, but a call in flight may still create
+    /// one.
     Unsettled,
 }
 
 /// The state of a key at the backend.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct KeyInspection {
-    /// Its holders: none, one, or several in shared mode.
+    /// The current holders. There can be more than one only in shared mode.
     pub holders: Vec<Holder>,
     /// The number of waiting sidecars.
     pub waiters: u32,
@@ -315,88 +347,95 @@ pub struct KeyInspection {
 /// The result of a fencing check.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum FenceResult {
-    /// No larger token was presented before. This one is remembered.
+    /// No larger token has been presented. This one is now stored as the highest.
     Newest,
-    /// A larger one was presented before.
+    /// A larger token has already been presented.
     Stale {
         /// The largest token presented so far.
         highest: FencingToken,
     },
 }
 
-/// Asks for a [`Mark`] to be written.
+/// A [`Mark`] to be written by [`Backend::mark`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct NewMark {
     /// The exclusive hold under which the run took place.
     pub hold: HoldId,
-    /// The token of the run.
+    /// The fencing token of the run.
     pub token: FencingToken,
-    /// How long the mark counts.
+    /// How long the mark is kept.
     pub keep: Duration,
 }
 
-/// The note that the run which a key names is done.
+/// The backend's record that the `once` run for a key has succeeded.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Mark {
-    /// The token of the run.
+    /// The fencing token of the run.
     pub token: FencingToken,
-    /// How long ago it was written. For display only.
+    /// How long ago the mark was written. For display only.
     pub age: Duration,
 }
 
-/// A property of the server or its configuration that its users must know of.
+/// A problem that [`Backend::check`] found in the server or its configuration.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Finding {
-    /// The reason of the condition, in `CamelCase`, such as `EvictionUnsafe`.
+    /// The `CamelCase` reason for the policy's status condition, such as `EvictionUnsafe`.
     pub reason: &'static str,
-    /// Whether the backend grants no lock while the finding persists.
+    /// Whether the backend refuses to grant locks while the finding persists.
     pub is_fatal: bool,
-    /// The finding and its remedy, in a sentence without secrets.
+    /// A sentence that describes the problem and how to fix it. It must not contain secrets.
     pub message: String,
 }
 
-/// An event that a backend sends on its own. Events are hints that may be lost, late or spurious, so callers rely on
-/// the slow poll alone. Only [`BackendEvent::SessionLost`] is always true and never lost.
+/// A notification from a backend.
+///
+/// Events are hints that may be lost, late or spurious, so callers must also poll. The exception is
+/// [`BackendEvent::SessionLost`], which is always accurate and never lost.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum BackendEvent {
-    /// Another sidecar waits for a key that this sidecar holds.
+    /// Another sidecar is waiting for a key that this sidecar holds.
     Wanted {
-        /// The key.
+        /// The contended key.
         key: Key,
-        /// The waiter.
+        /// The other sidecar's waiter.
         wanted: RemoteWaiter,
     },
-    /// A key for which this sidecar has a place in the queue may be free now: ask again.
+    /// A key that this sidecar is queued for may be free now, so its acquire should be retried.
     MayBeFree {
-        /// The key.
+        /// The key to retry.
         key: Key,
     },
-    /// When a key became free, the backend granted it to this sidecar's exclusive place in the queue. The ttl is that of
-    /// `request` and counts from the instant before it. If the event is lost, the next request
-    /// of the attempt answers [`AcquireResponse::Granted`].
+    /// A key became free, and the backend handed it over to this sidecar's exclusive queue entry.
+    ///
+    /// The hold has the ttl of the request identified by `sequence`, counted from just before that
+    /// request was sent. If this event is lost, the attempt's next acquire returns
+    /// [`AcquireResponse::Granted`].
     Granted {
-        /// The key.
+        /// The key that was handed over.
         key: Key,
-        /// The attempt.
+        /// The attempt that owns the queue entry.
         hold: HoldId,
-        /// The last of its requests that the backend had answered, as in [`QueueEntry::sequence`].
+        /// The [`QueueEntry::sequence`] of the attempt's last request that the backend had
+        /// processed.
         sequence: u32,
-        /// The grant.
+        /// The hold that the attempt now has.
         granted: HoldGrant,
     },
-    /// Hints may have been lost because a subscription was interrupted: every slot asks again.
+    /// Hints may have been lost, for example because a subscription was interrupted. Every waiting
+    /// slot should retry.
     Resync,
-    /// A session ended. The holds that were granted in it remain at the backend until they expire, because the end of a
-    /// session frees nothing early (law 11). A renewal must confirm that they still belong to this sidecar.
+    /// A session ended. The holds that were granted in it remain at the backend until they expire
+    /// (invariant: Locks outlive connections), but a renewal must confirm that they still belong to
+    /// this sidecar.
     SessionLost {
-        /// The number of the session, as in [`Granted::session`].
+        /// The number of the session, as in [`HoldGrant::session`].
         session: u64,
     },
 }
 
 /// Receives the events of a backend.
 pub trait EventHandler: Send + Sync + 'static {
-    /// Takes an event without blocking. When its queue is full it may replace hints by one [`BackendEvent::Resync`],
-    /// but it never drops a [`BackendEvent::SessionLost`].
+    /// Accepts an event without blocking. If its queue is full, the handler may replace hints with
+    /// a single [`BackendEvent::Resync`], but it must never drop a [`BackendEvent::SessionLost`].
     fn notify(&self, event: BackendEvent);
 }

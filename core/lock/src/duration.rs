@@ -23,10 +23,10 @@ pub enum DurationSyntax {
     Lenient,
 }
 
-/// The reason why a text is not a duration. The texts never repeat the input.
+/// The reason why a string is not a valid duration. The messages never repeat the input.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum InvalidDuration {
-    /// The text is empty.
+    /// The string is empty.
     #[error("a duration is empty; write for example 250ms, 10s or 1h30m")]
     Empty,
     /// A component does not start with a digit.
@@ -40,10 +40,10 @@ pub enum InvalidDuration {
     /// A number has no unit.
     #[error("a duration needs a unit after each number: h, m, s or ms")]
     NoUnit,
-    /// The unit is not one of the four.
+    /// A unit is not `h`, `m`, `s` or `ms`.
     #[error("a duration has only the units h, m, s and ms")]
     UnknownUnit,
-    /// The text has five components or more.
+    /// The string has five components or more.
     #[error("a duration has at most 4 components")]
     TooManyComponents,
     /// The sum is larger than [`MAX`].

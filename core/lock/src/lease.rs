@@ -1,4 +1,4 @@
-//! Leases as applications see them.
+//! The types that describe a lease from the application's point of view.
 
 use std::{fmt, time::Duration};
 
@@ -7,28 +7,28 @@ use crate::{
     token::FencingToken,
 };
 
-/// The number of a lease within its slot. It is internal and unique for the life of the process; callers use the secret
-/// handle (`leaseId`) that the registry keeps.
+/// The internal id of a lease, unique within its slot. Callers never see it: they use the secret
+/// `leaseId`, which the engine maps to this id.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct LeaseRef(pub u64);
 
-/// How many owners a key may have at once.
+/// Whether a key can have one owner or several at a time.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default)]
 pub enum LockMode {
-    /// One.
+    /// Only one owner can have the key.
     #[default]
     Exclusive,
-    /// Any number, if all of them asked for shared mode.
+    /// Any number of owners can have the key, if all of them requested shared mode.
     Shared,
 }
 
 impl LockMode {
-    /// Whether owners with these two modes may own a key at the same time.
+    /// Returns whether owners in these two modes can have a key at the same time.
     pub const fn is_compatible(self, other: Self) -> bool {
         matches!((self, other), (Self::Shared, Self::Shared))
     }
 
-    /// `exclusive` or `shared`.
+    /// Returns `exclusive` or `shared`.
     pub const fn as_str(self) -> &'static str {
         match self {
             Self::Exclusive => "exclusive",
@@ -49,37 +49,38 @@ pub enum QueueOrder {
     /// First come, first served, across all sidecars.
     #[default]
     Fifo,
-    /// Fastest: waiters of the holding sidecar may overtake a remote one up to [`MAX_LOCAL_PASSES`] times.
+    /// Optimized for throughput: waiters at the sidecar that holds the key may overtake a remote
+    /// waiter up to [`MAX_LOCAL_PASSES`] times.
     Any,
 }
 
-/// How often local waiters may overtake a remote one under [`QueueOrder::Any`].
+/// How many times local waiters may overtake a remote waiter under [`QueueOrder::Any`].
 pub const MAX_LOCAL_PASSES: u8 = 16;
 
-/// The party that renews a lease.
+/// Who renews a lease.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default)]
 pub enum RenewMode {
-    /// The sidecar, until release, `maxHold` or the idle limit.
+    /// The sidecar renews the lease until it is released, or reaches `maxHold` or the idle limit.
     #[default]
     Auto,
-    /// The caller. Without its renewals the lease ends one ttl after the grant.
+    /// The owner renews the lease. It ends one ttl after the grant or the last renewal.
     Manual,
 }
 
-/// Why a lease ended without its owner's release.
+/// The reason why a lease ended without being released by its owner.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub enum LossReason {
     /// The local deadline passed before the backend confirmed a renewal.
     Expired,
-    /// The caller did not renew in time.
+    /// The owner did not renew the lease in time, or appears to have died.
     NotRenewed,
     /// The lease reached `maxHold`.
     MaxHold,
-    /// No call used the auto-renewed lease for the policy's idle limit.
+    /// No request used the automatically renewed lease within the idle limit.
     Idle,
-    /// The backend answered that the hold no longer exists or has a different owner.
+    /// The backend responded that the hold no longer exists or belongs to someone else.
     NotOwner,
-    /// The backend's session ended, and the hold with it.
+    /// The backend session ended, and a renewal then showed that the hold was gone.
     SessionLost,
     /// The sidecar is shutting down.
     Draining,
@@ -90,7 +91,7 @@ pub enum LossReason {
 }
 
 impl LossReason {
-    /// All reasons, for label sets and documents.
+    /// All reasons, for initializing metric labels and generating documentation.
     pub const ALL: [Self; 9] = [
         Self::Expired,
         Self::NotRenewed,
@@ -103,7 +104,7 @@ impl LossReason {
         Self::Sibling,
     ];
 
-    /// The reason as the API and the metrics name it.
+    /// Returns the name used in the API and in metrics.
     pub const fn as_str(self) -> &'static str {
         match self {
             Self::Expired => "expired",
@@ -119,49 +120,50 @@ impl LossReason {
     }
 }
 
-/// The state of a lease at an instant. It is computed for each answer and never stored as a flag.
+/// The state of a lease at one instant. It is computed from the clock for each response, and never
+/// stored.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum LeaseState {
-    /// Before the deadline, and the backend answers.
+    /// The deadline has not passed, and the backend is responding.
     Held,
-    /// Before the deadline, but the backend is silent or failing.
+    /// The deadline has not passed, but a renewal failed or the backend session ended.
     Uncertain,
-    /// After the deadline, or ended earlier for the given reason. Final.
+    /// The deadline has passed, or the lease ended earlier. This state is final.
     Lost(LossReason),
-    /// Released by its owner. Final.
+    /// The owner released the lease. This state is final.
     Released,
 }
 
-/// A lease as it is granted.
+/// A newly granted lease.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct LeaseGrant {
-    /// The number of the lease.
+    /// The lease's id within its slot.
     pub lease: LeaseRef,
-    /// Its fencing token.
+    /// The token that the owner presents to resources.
     pub token: FencingToken,
-    /// Its mode.
+    /// Whether the lease is exclusive or shared.
     pub mode: LockMode,
-    /// Its time to live: each renewal extends it by this much.
+    /// How long the lease lasts after each renewal.
     pub ttl: Ttl,
-    /// When it ends unless it is renewed. Always later than the instant of the grant.
+    /// When the lease ends unless it is renewed. This is always later than the grant.
     pub deadline: Deadline,
-    /// How long the caller waited for it.
+    /// How long the caller waited for the lease.
     pub waited: Duration,
 }
 
-/// A lease as it is at an instant.
+/// A snapshot of a lease at one instant.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct LeaseView {
-    /// Its state.
+    /// Whether the lease is still held.
     pub state: LeaseState,
-    /// Its fencing token.
+    /// The token that the owner presents to resources.
     pub token: FencingToken,
-    /// Its mode.
+    /// Whether the lease is exclusive or shared.
     pub mode: LockMode,
-    /// Its time to live.
+    /// How long the lease lasts after each renewal.
     pub ttl: Ttl,
-    /// When it ends unless it is renewed.
+    /// When the lease ends unless it is renewed.
     pub deadline: Deadline,
-    /// When it was granted.
+    /// When the lease was granted.
     pub granted: Instant,
 }

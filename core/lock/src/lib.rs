@@ -1,20 +1,23 @@
-//! The lock protocol of Pawl, without a clock, a socket or a driver of its own.
+//! Pawl's lock protocol as pure logic: this crate reads no clock and performs no I/O.
 //!
-//! Two levels make a lock fast and still safe. A **hold** is a sidecar's ownership of a key at the backend. A **lease**
-//! is an application's ownership of the key, and lives inside a hold. One hold serves several leases, one after
-//! another, without a round trip. Its backend token `T` and the count `n` of its leases make the fencing tokens `T *
-//! 1024 + n`, which increase.
+//! Ownership has two levels, which makes locks fast without making them less safe. A **hold** is a
+//! sidecar's ownership of a key at the backend. A **lease** is an application's ownership of the
+//! key, and exists only within a hold. One hold can serve several leases in a row without a round
+//! trip to the backend. If the backend assigned the token `T` to the hold, its n-th lease gets the
+//! fencing token `T * 1024 + n`, so every later lease has a larger token.
 //!
 //! # Invariants
-//! * Every decision is a function of state, event and `now`. It returns the actions to take and performs none
-//!   ([`slot`]).
-//! * A lease is valid until its [`Deadline`] at the latest, counted from *before* the request to the backend.
-//! * A call with an unknown outcome grants nothing. It is compensated until the outcome is known
-//!   ([`backend::Backend::abandon`]).
+//! * Every decision is a function of the state, an event and `now`. It returns actions for the
+//!   caller to execute (see [`slot`]).
+//! * A lease is never valid past its [`Deadline`], which counts from *before* the request to the
+//!   backend was sent.
+//! * A call with an unknown outcome never leads to a grant. It is retried until the outcome is
+//!   known, or its effects are undone with [`backend::Backend::abandon`].
 //! * A lost lease never becomes held again.
 //!
-//! # Must not depend on
-//! Kubernetes types, HTTP, any backend's driver, an async runtime, a clock.
+//! # Dependencies
+//! This crate must not depend on Kubernetes types, HTTP, a database driver, an async runtime or a
+//! clock.
 
 pub mod backend;
 pub mod duration;

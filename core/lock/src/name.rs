@@ -1,64 +1,67 @@
-//! Names and ids: keys, policies, owners, holds.
+//! Validated names (keys, policies, namespaces and owners) and hold ids.
 
 use std::{fmt, str::FromStr, sync::Arc};
 
 pub mod percent;
 
-/// The name of a lock inside a policy: 1 to 253 bytes of UTF-8 without control characters, of which no `/`-separated segment
-/// is `.` or `..`, since programs on a path's way resolve these. Compared byte by byte: no case is folded and no form of
-/// Unicode is normalized.
+/// The name of a lock within a policy.
 ///
-/// Cheap to clone.
+/// A key is 1 to 253 bytes of UTF-8 without control characters. No `/`-separated segment may be `.`
+/// or `..`, because HTTP clients and proxies resolve those in a URL path. Keys are compared byte by
+/// byte, without case folding or Unicode normalization.
+///
+/// Cloning a key is cheap.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Key(Arc<str>);
 
-/// Why a text is not a [`Key`], a [`PolicyName`], a [`Namespace`] or an [`Owner`].
+/// The reason why a string is not a valid [`Key`], [`PolicyName`], [`Namespace`] or [`Owner`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum InvalidName {
-    /// The text is empty.
+    /// The string is empty.
     #[error("it is empty")]
     Empty,
-    /// The text has more bytes than allowed.
+    /// The string has more bytes than allowed.
     #[error("it has {length} bytes, but at most {most} are allowed")]
     TooLong {
-        /// The length in bytes.
+        /// The actual length in bytes.
         length: usize,
-        /// The longest length allowed.
+        /// The maximum length in bytes.
         most: usize,
     },
-    /// A byte that is not allowed.
+    /// The string contains a byte that is not allowed.
     #[error("the byte at offset {offset} is not one of {allowed}")]
     Byte {
-        /// Its offset, from 0.
+        /// The zero-based offset of the byte.
         offset: usize,
-        /// The bytes that are allowed there.
+        /// A description of the bytes that are allowed at that offset.
         allowed: &'static str,
     },
-    /// A control character.
+    /// The string contains a control character.
     #[error("there is a control character at offset {offset}")]
     Control {
-        /// Where, in bytes from 0.
+        /// The zero-based byte offset of the character.
         offset: usize,
     },
-    /// A segment of a key that is `.` or `..`.
+    /// A key contains the segment `.` or `..`.
     #[error("the segment at offset {offset} is \".\" or \"..\"")]
     Segment {
-        /// The offset of the segment, from 0.
+        /// The zero-based byte offset of the segment.
         offset: usize,
     },
 }
 
 impl Key {
-    /// The longest key, in bytes.
+    /// The maximum length of a key, in bytes.
     pub const MAX_LEN: usize = 253;
 
-    /// A key.
+    /// Validates a key.
     ///
     /// # Errors
-    /// [`InvalidName`] for the first invalid byte or segment.
+    /// Fails if the key is empty or too long, or contains a control character or a dot segment.
     pub fn try_new(key: &str) -> Result<Self, InvalidName> {
         check_length(key, Self::MAX_LEN)?;
         check_controls(key)?;
+
         let mut offset = 0;
         for segment in key.split('/') {
             if matches!(segment, "." | "..") {
@@ -66,10 +69,11 @@ impl Key {
             }
             offset += segment.len() + 1;
         }
+
         Ok(Self(key.into()))
     }
 
-    /// The text.
+    /// Returns the key as a string.
     pub fn as_str(&self) -> &str {
         &self.0
     }
@@ -101,8 +105,8 @@ fn check_bytes(
     }
 }
 
-/// The name of a `LockPolicy`: a DNS subdomain name as Kubernetes defines it, 1 to 253 bytes of `[a-z0-9.-]` that start
-/// and end with a letter or digit.
+/// The name of a `LockPolicy`. This is a DNS subdomain name as Kubernetes defines it: 1 to 253
+/// bytes of `[a-z0-9.-]`, starting and ending with a letter or digit.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct PolicyName(Arc<str>);
 
@@ -113,34 +117,35 @@ impl std::borrow::Borrow<str> for PolicyName {
 }
 
 impl PolicyName {
-    /// A policy's name.
+    /// Validates a policy name.
     ///
     /// # Errors
-    /// [`InvalidName`] for the first invalid byte or segment.
+    /// Fails if the name is empty or too long, or contains a byte that is not allowed.
     pub fn try_new(name: &str) -> Result<Self, InvalidName> {
         kubernetes_name(name, 253, true).map(|()| Self(name.into()))
     }
 
-    /// The text.
+    /// Returns the name as a string.
     pub fn as_str(&self) -> &str {
         &self.0
     }
 }
 
-/// The namespace that a policy lives in: a DNS label, 1 to 63 bytes of `[a-z0-9-]`.
+/// The Kubernetes namespace of a policy. This is a DNS label: 1 to 63 bytes of `[a-z0-9-]`,
+/// starting and ending with a letter or digit.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Namespace(Arc<str>);
 
 impl Namespace {
-    /// A namespace.
+    /// Validates a namespace.
     ///
     /// # Errors
-    /// [`InvalidName`] for the first invalid byte or segment.
+    /// Fails if the name is empty or too long, or contains a byte that is not allowed.
     pub fn try_new(name: &str) -> Result<Self, InvalidName> {
         kubernetes_name(name, 63, false).map(|()| Self(name.into()))
     }
 
-    /// The text.
+    /// Returns the namespace as a string.
     pub fn as_str(&self) -> &str {
         &self.0
     }
@@ -149,10 +154,12 @@ impl Namespace {
 fn kubernetes_name(name: &str, most: usize, dots: bool) -> Result<(), InvalidName> {
     let allowed = if dots { "[a-z0-9.-]" } else { "[a-z0-9-]" };
     let is_alphanumeric = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit();
+
     check_length(name, most)?;
     check_bytes(name, allowed, |byte| {
         is_alphanumeric(byte) || byte == b'-' || (dots && byte == b'.')
     })?;
+
     let bytes = name.as_bytes();
     for offset in [0, bytes.len() - 1] {
         if !is_alphanumeric(bytes[offset]) {
@@ -162,40 +169,44 @@ fn kubernetes_name(name: &str, most: usize, dots: bool) -> Result<(), InvalidNam
             });
         }
     }
+
     Ok(())
 }
 
-/// The display name of a holder, chosen by the caller: 1 to 128 bytes of UTF-8 without control characters. It is
-/// for display only, and no decision depends on it.
+/// The display name of a holder, chosen by the caller: 1 to 128 bytes of UTF-8 without control
+/// characters. It is for display only, and no decision depends on it.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Owner(Arc<str>);
 
 impl Owner {
-    /// The longest owner, in bytes.
+    /// The maximum length of an owner's name, in bytes.
     pub const MAX_LEN: usize = 128;
-    /// An owner.
+
+    /// Validates an owner's name.
     ///
     /// # Errors
-    /// [`InvalidName`] for the first invalid byte or segment.
+    /// Fails if the name is empty or too long, or contains a control character.
     pub fn try_new(name: &str) -> Result<Self, InvalidName> {
         check_length(name, Self::MAX_LEN)?;
         check_controls(name)?;
         Ok(Self(name.into()))
     }
 
-    /// The text.
+    /// Returns the name as a string.
     pub fn as_str(&self) -> &str {
         &self.0
     }
 }
 
-macro_rules! shown_as_text {
+/// Implements `Display` and `Debug` by delegating to the inner string.
+macro_rules! impl_fmt_as_str {
     ($($name:ident),*) => {$(
         impl fmt::Display for $name {
             fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
                 f.write_str(&self.0)
             }
         }
+
         impl fmt::Debug for $name {
             fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
                 fmt::Debug::fmt(&self.0, f)
@@ -203,31 +214,32 @@ macro_rules! shown_as_text {
         }
     )*};
 }
-shown_as_text!(Key, PolicyName, Namespace, Owner);
+impl_fmt_as_str!(Key, PolicyName, Namespace, Owner);
 
-/// The id of one attempt to acquire a key, which backends compare to recognize the holder. It is unique among all
-/// sidecars for all time. A retry because of a lost answer keeps the id, so that the outcome can be read back; a new
-/// attempt gets a new one.
+/// The id of one attempt to acquire a key. Backends use it to recognize the holder.
+///
+/// Ids are unique across all sidecars, and never reused. A retry after a lost response keeps the
+/// id, so that it can discover the outcome of the earlier call. A new attempt gets a new id.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct HoldId(u128);
 
 impl HoldId {
-    /// An id from its 128 bits.
+    /// Creates an id from its 128 bits.
     pub const fn from_bits(bits: u128) -> Self {
         Self(bits)
     }
 
-    /// The 128 bits.
+    /// Returns the id's 128 bits.
     pub const fn bits(self) -> u128 {
         self.0
     }
 
-    /// The random number of the process that made it.
+    /// Returns the upper 64 bits, which identify the process that generated the id.
     pub const fn process(self) -> u64 {
         (self.0 >> 64) as u64
     }
 
-    /// Parses the output of [`fmt::Display`].
+    /// Parses an id from 32 hexadecimal digits, as written by its [`fmt::Display`] implementation.
     pub fn parse(text: &str) -> Option<Self> {
         (text.len() == 32)
             .then(|| u128::from_str_radix(text, 16).ok())
@@ -252,7 +264,7 @@ impl FromStr for Owner {
     }
 }
 
-/// 32 lower-case hexadecimal digits.
+/// Formats the id as 32 lowercase hexadecimal digits.
 impl fmt::Display for HoldId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{:032x}", self.0)
@@ -265,8 +277,8 @@ impl fmt::Debug for HoldId {
     }
 }
 
-/// Makes the [`HoldId`]s of one slot. An id consists of 64 random bits of the process, the 32-bit number of the slot
-/// and a 32-bit count of its attempts.
+/// Generates the [`HoldId`]s of one slot. Each id consists of 64 random bits that identify the
+/// process, the slot's 32-bit number, and a 32-bit attempt counter.
 #[derive(Clone, Debug)]
 pub struct HoldIdGenerator {
     process: u64,
@@ -275,8 +287,11 @@ pub struct HoldIdGenerator {
 }
 
 impl HoldIdGenerator {
-    /// Ids for slot number `slot` of a process. The process draws `process` from the system's random source when it
-    /// starts. Each slot needs a number of its own, also one that replaces an earlier slot of the same key.
+    /// Creates the generator for one slot.
+    ///
+    /// `process` must be drawn from the system's random source when the process starts. `slot` must
+    /// be unique within the process, even for a slot that replaces an earlier one with the same
+    /// key.
     pub const fn new(process: u64, slot: u32) -> Self {
         Self {
             process,
@@ -285,7 +300,7 @@ impl HoldIdGenerator {
         }
     }
 
-    /// The next id.
+    /// Returns a new id.
     pub fn next_id(&mut self) -> HoldId {
         self.attempts = self.attempts.wrapping_add(1);
         HoldId(
@@ -338,6 +353,7 @@ mod tests {
             ("./a", "offset 0"),
             ("a//..", "offset 3"),
         ];
+
         for (key, expected) in table {
             let error = Key::try_new(key).unwrap_err().to_string();
             assert!(error.contains(expected), "{key:?}: {error}");
@@ -349,10 +365,12 @@ mod tests {
         for name in ["a", "payments", "a-b.c", "0"] {
             assert!(PolicyName::try_new(name).is_ok(), "{name}");
         }
+
         for name in ["", "A", "-a", "a-", ".a", "a_b", "a/b"] {
             assert!(PolicyName::try_new(name).is_err(), "{name}");
             assert!(Namespace::try_new(name).is_err(), "{name}");
         }
+
         assert!(
             Namespace::try_new("a.b").is_err(),
             "a namespace is one label"
@@ -370,10 +388,13 @@ mod tests {
     #[test]
     fn ids_of_attempts_are_unique_and_can_be_read_back() {
         let mut ids = HoldIdGenerator::new(0xfeed, 3);
-        let (one, two) = (ids.next_id(), ids.next_id());
+        let one = ids.next_id();
+        let two = ids.next_id();
+
         assert_ne!(one, two);
         assert_ne!(one, HoldIdGenerator::new(0xfeed, 4).next_id());
         assert_ne!(one, HoldIdGenerator::new(0xbeef, 3).next_id());
+
         assert_eq!(HoldId::parse(&one.to_string()), Some(one));
         assert_eq!(HoldId::parse("12"), None);
         assert_eq!(HoldId::parse(&"g".repeat(32)), None);

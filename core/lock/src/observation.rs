@@ -1,17 +1,19 @@
-//! Local observation: for how long a value has been unchanged, by the local clock alone.
+//! Measures how long a shared value has been unchanged, using only the local clock.
 //!
-//! Clocks of two machines are never compared. A hold expires for others once they have observed its record unchanged for
-//! its whole duration, as in client-go's leader election. Its owner counts from *before* it sent the last change, so it
-//! stops before any observer takes over.
+//! The clocks of two machines are never compared. As in client-go's leader election, other
+//! processes treat a hold as expired once they have observed its record unchanged for its whole
+//! ttl. The owner counts from *before* it sent the last change, so it always stops before any
+//! observer takes over.
 
 use std::collections::VecDeque;
 
 use crate::Instant;
 
-/// The maximum number of writes that are remembered until they are observed.
+/// The maximum number of this process's own writes that are remembered.
 const MAX_WRITES: usize = 64;
 
-/// Since when the parts `K` of one shared object have had their current values `V`.
+/// Tracks since when each part `K` of a shared object, such as a claim in a lock record, has had
+/// its current value `V`.
 #[derive(Clone, Debug)]
 pub struct Observations<K, V> {
     observed: Vec<Observation<K, V>>,
@@ -35,9 +37,11 @@ impl<K, V> Default for Observations<K, V> {
 }
 
 impl<K: PartialEq, V: PartialEq> Observations<K, V> {
-    /// Records all parts of the object as they were read at `now`. A part that is missing starts again when it returns.
+    /// Records all parts of the object as they were read at `now`. Parts that are missing are
+    /// forgotten, so their time restarts if they reappear.
     pub fn observe(&mut self, parts: impl IntoIterator<Item = (K, V)>, now: Instant) {
-        // Most parts are unchanged and in the same order, so each one is looked for from where the last one was found.
+        // Most parts are unchanged and in the same order, so each search starts at the position of
+        // the previous match.
         let mut next = 0;
         let observed = parts.into_iter().map(|(part, value)| {
             let is_same =
@@ -50,15 +54,18 @@ impl<K: PartialEq, V: PartialEq> Observations<K, V> {
             if let Some(position) = position {
                 next = (next + position) % self.observed.len();
             }
+
             let same = position.map(|_| &self.observed[next]);
             let same = same.or_else(|| self.written.iter().find(is_same));
             let since = same.map_or(now, |earlier| earlier.since);
             Observation { part, value, since }
         });
+
         self.observed = observed.collect();
     }
 
-    /// Records the values that this process is about to write at `now`. Once a value is observed, it counts from then.
+    /// Records the values that this process is about to write. When one of them is later observed,
+    /// it counts as unchanged since `now`.
     pub fn record_writes(&mut self, parts: impl IntoIterator<Item = (K, V)>, now: Instant) {
         for (part, value) in parts {
             if self.written.len() >= MAX_WRITES {
@@ -72,17 +79,20 @@ impl<K: PartialEq, V: PartialEq> Observations<K, V> {
         }
     }
 
-    /// Since when the part has had this value; none if it had another one when it was last observed.
+    /// Returns since when `part` has had `value`, or `None` if it had another value or was missing
+    /// in the last observation.
     pub fn unchanged_since(&self, part: &K, value: &V) -> Option<Instant> {
-        let mut observed = self.observed.iter();
-        let same = observed.find(|observed| observed.part == *part && observed.value == *value);
-        same.map(|observed| observed.since)
+        self.observed
+            .iter()
+            .find(|observed| observed.part == *part && observed.value == *value)
+            .map(|observed| observed.since)
     }
 
-    /// Since when the part has had its current value; none if the object did not have it when it was last observed.
+    /// Returns since when `part` has had its current value, or `None` if it was missing in the last
+    /// observation.
     pub fn since(&self, part: &K) -> Option<Instant> {
-        let mut observed = self.observed.iter();
-        observed
+        self.observed
+            .iter()
             .find(|observed| observed.part == *part)
             .map(|observed| observed.since)
     }
@@ -100,6 +110,7 @@ mod tests {
     fn an_unchanged_value_counts_from_the_first_observation() {
         let mut observations = Observations::default();
         assert_eq!(observations.since(&'a'), None);
+
         for second in [10, 12, 30] {
             observations.observe([('a', 1)], at(second));
             assert_eq!(observations.since(&'a'), Some(at(10)));
@@ -112,9 +123,11 @@ mod tests {
         observations.observe([('a', 1)], at(10));
         observations.observe([('a', 2), ('b', 1)], at(20));
         assert_eq!(observations.since(&'a'), Some(at(20)));
+
         observations.observe([('b', 1)], at(21));
         assert_eq!(observations.since(&'a'), None);
         assert_eq!(observations.since(&'b'), Some(at(20)));
+
         observations.observe([('a', 2)], at(30));
         assert_eq!(observations.since(&'a'), Some(at(30)));
     }
@@ -124,12 +137,14 @@ mod tests {
         let mut observations = Observations::default();
         observations.observe([('a', 1)], at(10));
         observations.record_writes([('a', 2)], at(11));
+
         observations.observe([('a', 1)], at(12));
         assert_eq!(
             observations.since(&'a'),
             Some(at(10)),
             "the write has not arrived yet"
         );
+
         observations.observe([('a', 2)], at(15));
         assert_eq!(observations.since(&'a'), Some(at(11)));
     }
@@ -140,6 +155,7 @@ mod tests {
         for value in 0..1_000 {
             observations.record_writes([('a', value)], at(value));
         }
+
         assert_eq!(observations.written.len(), MAX_WRITES);
         observations.observe([('a', 999)], at(2_000));
         assert_eq!(observations.since(&'a'), Some(at(999)));

@@ -1,62 +1,68 @@
 //! The properties of each kind of backend.
 //!
-//! This is their only source: the backends, the bounds of a `LockPolicy` and the tables in `docs/backends.md` and
-//! `docs/guarantees.md` follow from it.
+//! This module is their single source of truth. The backends, the limits of a `LockPolicy` and the
+//! tables in `docs/backends.md` and `docs/guarantees.md` are all derived from it.
 
 use std::{fmt, time::Duration};
 
 use crate::time::Ttl;
 
-/// The properties of a backend.
+/// The guarantees and capabilities of one kind of backend.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct BackendProfile {
-    /// Its name in policies, metrics and documents: `redis`, `redlock`, `postgres`, …
+    /// The name used in policies, metrics and documentation, such as `redis` or `postgres`.
     pub name: &'static str,
-    /// The exclusion that it promises.
+    /// How strong its guarantee of mutual exclusion is.
     pub class: SafetyClass,
-    /// Whether it keeps a queue for all sidecars, which [`Order::Fifo`](crate::lease::Order::Fifo) needs.
+    /// Whether it keeps one queue for all sidecars, which
+    /// [`QueueOrder::Fifo`](crate::lease::QueueOrder::Fifo) requires.
     pub has_queue: bool,
     /// The shortest ttl that it supports.
     pub min_ttl: Ttl,
-    /// How often a slot asks again for its place in the queue. An event of the backend makes a waiter faster than that, so this
-    /// matters only if an event was lost. The slot adds jitter.
+    /// How often a waiting slot repeats its acquire, before jitter. Backend events normally wake a
+    /// waiter sooner, so this matters only if an event was lost.
     pub poll_interval: Duration,
-    /// When the hold of a sidecar that died ends.
+    /// How the holds of a dead sidecar expire.
     pub expiry: ExpiryMode,
-    /// Whether a sidecar may keep a hold for a while without a lease. The backend shows that to others.
+    /// Whether a sidecar may retain an idle hold. This requires the backend to show other sidecars
+    /// that the hold may be idle.
     pub supports_retention: bool,
-    /// The round trips of an acquire of a free key and of its release, by a sidecar that used the key before. Tests of each
-    /// backend count them.
+    /// The number of round trips needed to acquire a free key and release it, for a sidecar that
+    /// has used the key before. Each backend's tests verify this number.
     pub round_trips: usize,
-    /// The events that can give one key to two holders, as the end of "unless …".
+    /// The circumstances in which a key can have two holders, phrased to complete the sentence "A
+    /// key has one holder, unless …".
     pub exception: &'static str,
 }
 
-/// The exclusion that a backend promises.
+/// How strong a backend's guarantee of mutual exclusion is.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub enum SafetyClass {
-    /// At most one owner believes that it holds the key, whatever fails.
+    /// At most one owner holds the key at any time, even if processes or the network fail.
     Safe,
-    /// The same, unless the server loses data or its clock jumps; safe with fencing at the resource.
+    /// Like `Safe`, unless the server loses data or its clock jumps. A resource that checks fencing
+    /// tokens is still protected.
     BestEffort,
-    /// Exclusion within one sidecar only.
+    /// Mutual exclusion applies only within one sidecar.
     Local,
 }
 
-/// When the hold of a sidecar that died ends.
+/// How the holds of a dead sidecar expire.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub enum ExpiryMode {
-    /// At the end of its ttl, by the server's clock.
+    /// A hold expires at the end of its ttl, by the server's clock.
     Ttl,
-    /// When another sidecar has seen it unchanged for its ttl, because the server does not count the time.
+    /// A hold expires once another sidecar has observed it unchanged for its ttl. The server itself
+    /// does not track expiry.
     Observed,
 }
 
-/// Keeps the wait after a lost event short, and costs one call a second for each key that a sidecar waits for.
+/// Keeps the delay after a lost event short, at the cost of one call per second for each key that a
+/// sidecar is waiting for.
 const POLL: Duration = Duration::from_secs(1);
 
 impl BackendProfile {
-    /// One Redis, or one that Sentinels or a Redis Cluster lead to.
+    /// A single Redis server.
     pub const REDIS: Self = Self {
         name: "redis",
         class: SafetyClass::BestEffort,
@@ -68,28 +74,35 @@ impl BackendProfile {
         round_trips: 2,
         exception: "the server loses its data, or its clock jumps",
     };
-    /// The same, with the primary that Sentinels name.
+
+    /// A Redis primary that is discovered through Sentinels.
     pub const REDIS_SENTINEL: Self = Self {
         exception: "a failover loses the newest locks, or a clock jumps",
         ..Self::REDIS
     };
-    /// The same, in a Redis Cluster.
+
+    /// A Redis Cluster.
     pub const REDIS_CLUSTER: Self = Self::REDIS_SENTINEL;
-    /// Several independent Redis servers. They have no common order of requests, so there is no queue.
+
+    /// Several independent Redis servers. They do not agree on the order of requests, so there is
+    /// no queue.
     pub const REDLOCK: Self = Self {
         name: "redlock",
         has_queue: false,
         exception: "nodes lose their data, or a clock jumps ahead",
         ..Self::REDIS
     };
-    /// `PostgreSQL`, in both modes.
+
+    /// PostgreSQL, in either the `Advisory` or the `Row` mode.
     pub const POSTGRES: Self = Self {
         name: "postgres",
         class: SafetyClass::Safe,
         exception: "its clock is stepped ahead, or a former primary is not shut off",
         ..Self::REDIS
     };
-    /// etcd. Each renewal waits for the disks of a majority.
+
+    /// An etcd cluster. The minimum ttl is higher because each renewal waits for a disk write on a
+    /// majority of members.
     pub const ETCD: Self = Self {
         name: "etcd",
         min_ttl: Ttl::nearest(Duration::from_secs(1)),
@@ -97,13 +110,17 @@ impl BackendProfile {
         expiry: ExpiryMode::Observed,
         ..Self::POSTGRES
     };
-    /// `ZooKeeper`. Each renewal waits for the disks of a majority.
+
+    /// A ZooKeeper ensemble. As with etcd, each renewal waits for a disk write on a majority of
+    /// servers.
     pub const ZOOKEEPER: Self = Self {
         name: "zookeeper",
         exception: "its nodes are edited or deleted, or a backup is restored",
         ..Self::ETCD
     };
-    /// Kubernetes Leases. Each renewal is a write to the API server, and so is each attempt of a waiter.
+
+    /// Kubernetes Leases. The minimum ttl and the poll interval are high because renewals and
+    /// waiters both write to the API server.
     pub const KUBERNETES: Self = Self {
         name: "kubernetes",
         min_ttl: Ttl::nearest(Duration::from_secs(5)),
@@ -113,14 +130,17 @@ impl BackendProfile {
         exception: "its Lease is edited or deleted, or a backup is restored",
         ..Self::POSTGRES
     };
-    /// A bucket of S3, Google Cloud Storage or Azure. It notifies no holder of a waiter, so no hold is kept idle.
+
+    /// A bucket in S3, Google Cloud Storage or Azure. It cannot notify a holder of a waiter, so
+    /// idle holds are not retained.
     pub const BUCKET: Self = Self {
         name: "bucket",
         poll_interval: POLL,
         exception: "its objects are edited, deleted or restored",
         ..Self::KUBERNETES
     };
-    /// The memory of one sidecar.
+
+    /// The memory of a single sidecar.
     pub const MEMORY: Self = Self {
         name: "memory",
         class: SafetyClass::Local,
@@ -131,7 +151,7 @@ impl BackendProfile {
 }
 
 impl SafetyClass {
-    /// Its name in documents and reports.
+    /// Returns the name used in documentation and reports.
     pub const fn as_str(self) -> &'static str {
         match self {
             Self::Safe => "Safe",

@@ -1,19 +1,24 @@
-//! The record of one key, and the decisions on it, for every server that writes a value only if its version still stands.
+//! Lock records: the lock protocol for stores that support compare-and-swap.
 //!
-//! A [`Claim`] is an attempt that holds the key, if it has a token, or waits for it. A [`RecordUpdate`] is a record with the changes of
-//! one call. They take effect only if the server still has the version that they were drafted on. So every decision may assume
-//! that its record is the newest, however old it is.
+//! Each key has one [`LockRecord`], which lists its [`Claim`]s. A claim with a token is a hold, and
+//! one without is a queue entry. A backend call reads the record, changes it through a
+//! [`RecordUpdate`], and writes it back. The write succeeds only if the store still has the version
+//! that was read, so each decision may assume that its copy of the record is current, however old
+//! that copy is.
 //!
 //! # Time
-//! A claim ends when it was seen unchanged for its time. Each process counts that time on its boot clock, from when it first saw the
-//! claim; the owner counts from before it sent it ([`crate::observation`]). A hold that is renewed refers to the heartbeat of
-//! its process, its [heartbeat], and then lives as long as that does.
+//! A claim expires once it has been observed unchanged for its lifetime. Each process measures that
+//! on its own boot clock, from when it first saw the claim, while the owner counts from before it
+//! sent the write (see [`crate::observation`]). Once a hold has been renewed, it refers to its
+//! process's [heartbeat], and lasts as long as that keeps beating.
 //!
-//! Wall times in a record come from the server's clock. They end marks and `minHold`, order the
-//! queue, and tell a sweep what is unused. No lease and no token depends on them.
+//! The wall times in a record come from the server's clock. They are used to expire marks and
+//! `minHold`, to order the queue, and to find unused records in a sweep. The safety of leases and
+//! the order of tokens do not depend on them.
 //!
 //! # Format
-//! JSON, see `docs/development/servers.md`. A record of a newer [`FORMAT`] is refused and never rewritten. Unknown fields are kept.
+//! Records are stored as JSON, which `docs/development/servers.md` describes. A record with a newer
+//! [`FORMAT_VERSION`] is rejected and never rewritten. Unknown fields are preserved.
 
 use std::{sync::Arc, time::Duration};
 
@@ -33,39 +38,45 @@ pub mod heartbeat;
 mod overdue;
 mod update;
 
-/// The newest format that is understood.
+/// The version of the record format that this crate reads and writes.
 pub const FORMAT: u32 = 1;
-/// The most claims of a record, which then has about 100 kB.
+
+/// The maximum number of claims in a record. A full record takes about 100 kB.
 pub const MAX_CLAIMS: usize = 500;
-/// The most bytes of a stored value. [`MAX_CLAIMS`] claims with the longest owners fit, and so do the annotations of a Lease.
+
+/// The maximum size of a stored value. This is enough for [`MAX_CLAIMS`] claims with the longest
+/// owner names, and still fits into the annotations of a Kubernetes Lease.
 pub const MAX_BYTES: usize = 260_000;
 
-/// The record of one key.
+/// The stored state of one key.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct LockRecord {
-    /// The format that it was written in.
+    /// The [`FORMAT_VERSION`] that the record was written in.
     format: u32,
-    /// The key. Some servers know the record only by a hash of it.
+    /// The full key, because some stores name the record only by a hash of it.
     pub key: String,
-    /// A number that grows with each write, times 2^20, plus a random number. So no two writes are alike, and the larger one is
-    /// newer. It begins above the floor, so that it is larger than that of a deleted record.
+    /// Identifies the last write. The upper bits count the writes, and the lower 20 bits are
+    /// random, so no two writes are identical and a larger revision is newer. The count starts
+    /// above the floor, so a new record's revision is larger than that of any deleted one.
     pub revision: u64,
-    /// When it was written, in milliseconds since 1970. Only the sweep reads it.
+    /// When the record was written, in milliseconds since the Unix epoch. Only the sweep reads
+    /// this.
     pub written_ms: i64,
     /// The last token that was granted.
     pub token: u64,
-    /// The holders, then the waiters in the order of the queue.
+    /// The holds, followed by the queue entries in queue order.
     pub claims: Vec<Claim>,
-    /// The mark of the last run that is done.
+    /// The mark of the last successful `once` run.
     #[serde(default, skip_serializing_if = "codec::is_default")]
     done: Option<StoredMark>,
+    /// Fields written by a newer version of Pawl, which are preserved.
     #[serde(flatten)]
     unknown: Map<String, Value>,
 }
 
-/// A [`Mark`](crate::backend::Mark). Its times are milliseconds since 1970, because it outlives
-/// the processes that could observe it.
+/// The stored form of a [`Mark`](crate::backend::Mark). Its times are in milliseconds since the
+/// Unix epoch, because a mark outlives the processes that could observe its age.
 #[derive(Clone, Copy, PartialEq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 struct StoredMark {
@@ -74,20 +85,20 @@ struct StoredMark {
     until_ms: i64,
 }
 
-/// An attempt that holds the key or waits for it.
+/// An attempt's hold or queue entry in a [`LockRecord`].
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Claim {
-    /// The attempt.
+    /// The id of the attempt.
     #[serde(with = "codec::text")]
     pub id: HoldId,
     /// The display name of the owner.
     #[serde(with = "codec::text")]
     pub owner: Owner,
-    /// Its token; 0 if it waits.
+    /// The hold's token, or 0 for a queue entry.
     #[serde(default, skip_serializing_if = "codec::is_default")]
     pub token: u64,
-    /// Exclusive or shared.
+    /// Whether the claim is exclusive or shared.
     #[serde(
         rename = "shared",
         with = "codec::shared",
@@ -95,13 +106,13 @@ pub struct Claim {
         skip_serializing_if = "codec::is_default"
     )]
     pub mode: LockMode,
-    /// When it was granted, or when its caller arrived, in milliseconds since 1970. For the order of the queue and for
-    /// display.
+    /// When the hold was granted, or when the queue entry's caller arrived, in milliseconds since
+    /// the Unix epoch. Used to order the queue, and for display.
     pub since_ms: i64,
-    /// How long it holds the key if it is not written again.
+    /// How long the claim lasts as a hold, unless it is written again.
     #[serde(rename = "ttlMs", with = "codec::millis")]
     pub ttl: Duration,
-    /// How long its place in the queue lasts.
+    /// How long the claim lasts as a queue entry, unless it is written again.
     #[serde(
         rename = "keepMs",
         with = "codec::millis",
@@ -109,70 +120,73 @@ pub struct Claim {
         skip_serializing_if = "codec::is_default"
     )]
     pub keep: Duration,
-    /// [`LockRecord::revision`] when its owner last wrote it.
+    /// The [`LockRecord::revision`] in which the claim last changed.
     pub revision: u64,
-    /// Whether a release passed the key on to it. Its owner may be dead, so it lasts no longer than a place until its owner writes it.
+    /// Whether the key was handed over to this claim, and its owner has not written it since. The
+    /// owner may be dead, so until then the hold lasts no longer than a queue entry.
     #[serde(default, skip_serializing_if = "codec::is_default")]
     pub is_given: bool,
-    /// Whether its sidecar may keep it without a lease.
+    /// Whether its sidecar may retain the hold without a lease.
     #[serde(default, skip_serializing_if = "codec::is_default")]
     pub may_idle: bool,
-    /// The heartbeat that extends it.
+    /// The heartbeat that extends the hold, if any.
     #[serde(default, skip_serializing_if = "codec::is_default")]
     pub heartbeat: Option<HeartbeatRef>,
-    /// The end of its `minHold` in milliseconds since 1970, if it was released before. The wall clock counts here, because a process that
-    /// tries once cannot observe how long ago that was.
+    /// If the hold was released before its `minHold` was over, the end of that `minHold` in
+    /// milliseconds since the Unix epoch. This uses the wall clock, because a process that makes a
+    /// single try-lock cannot observe how long ago the release was.
     #[serde(default, skip_serializing_if = "codec::is_default")]
     pub rests_until_ms: Option<i64>,
+    /// Fields written by a newer version of Pawl, which are preserved.
     #[serde(flatten)]
     unknown: Map<String, Value>,
 }
 
-/// A record as it is stored.
+/// Converts a record to and from the bytes in the store.
 pub trait RecordCodec: Serialize + DeserializeOwned {
     /// Parses a stored value.
     ///
     /// # Errors
-    /// [`RecordParseError`].
+    /// Fails if the value is too large, is malformed or has an unsupported format version.
     fn parse(value: &[u8]) -> Result<Self, RecordParseError> {
         codec::parse(value)
     }
 
-    /// The value to store.
+    /// Serializes the record as JSON.
     fn encode(&self) -> Vec<u8> {
-        // Fails only for maps whose keys are not texts.
+        // Serialization fails only for maps with non-string keys, which records do not have.
         serde_json::to_vec(self).unwrap_or_default()
     }
 }
 
-/// The version of a stored value, as the server names it.
+/// The store's opaque version of a value, used for compare-and-swap.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub struct RecordVersion(pub Arc<str>);
 
-/// The reason why a stored value is not used.
+/// The reason why a stored value cannot be used as a record.
 #[derive(Debug, thiserror::Error)]
 pub enum RecordParseError {
-    /// A newer version of Pawl wrote it.
+    /// The record has another format version, so a newer version of Pawl wrote it.
     #[error("it has the format {0}, and this version of Pawl knows {FORMAT}: upgrade")]
     Format(u32),
-    /// It was not written by Pawl, or edited.
+    /// The value was not written by Pawl, or has been edited.
     #[error("it is not a record of Pawl: {0}")]
     Garbled(#[from] serde_json::Error),
-    /// It has more than [`MAX_BYTES`].
+    /// The value is larger than [`MAX_RECORD_BYTES`].
     #[error("it is not a record of Pawl: it has {0} bytes, more than {MAX_BYTES}")]
     Large(usize),
-    /// It was copied, or two keys have the same hash.
+    /// The record belongs to another key. Either it was copied, or two keys have the same hash.
     #[error("it belongs to the key {0:?}")]
     OtherKey(String),
 }
 
-/// The reason why a record cannot be written.
+/// A limit that prevents a record from being updated.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum CapacityError {
-    /// It has [`MAX_CLAIMS`].
+    /// The record would exceed [`MAX_CLAIMS`].
     #[error("{MAX_CLAIMS} sidecars hold the key or wait for it: ask again later, or use more keys")]
     Claims,
-    /// The last token was granted.
+    /// The key has reached the largest possible token.
     #[error("its tokens are used up")]
     Tokens,
 }
@@ -193,30 +207,33 @@ impl Default for LockRecord {
 }
 
 impl RecordCodec for LockRecord {
-    // Not the default method, so that it is compiled with this crate, which tests optimize.
+    // Overrides the default method so that the parser is compiled in this crate, which is optimized
+    // in test builds.
     fn parse(value: &[u8]) -> Result<Self, RecordParseError> {
         codec::parse(value)
     }
 }
 
 impl LockRecord {
-    /// The parts that are observed: each claim, by its last write.
+    /// Returns the id and revision of each claim, which is what
+    /// [`Observations`](crate::observation::Observations) tracks.
     pub fn parts(&self) -> impl Iterator<Item = (HoldId, u64)> {
         self.claims.iter().map(|claim| (claim.id, claim.revision))
     }
 
-    /// Whether it has a mark that counts at `wall`, in milliseconds since 1970.
+    /// Returns whether the record has a mark that is still valid at `wall_ms`, in milliseconds
+    /// since the Unix epoch.
     pub fn is_marked(&self, wall: i64) -> bool {
         self.done.is_some_and(|done| wall < done.until_ms)
     }
 
-    /// The floor that must be stored before this record is deleted, so that neither the tokens nor
-    /// the revisions of its key fall.
+    /// Returns the floor that must be stored before this record is deleted, so that the key's
+    /// tokens and revisions keep increasing.
     pub fn floor(&self) -> u64 {
         self.token.max(self.revision >> 20)
     }
 
-    /// The claim of an attempt.
+    /// Returns the claim of the given attempt, if it has one.
     pub fn claim(&self, id: HoldId) -> Option<&Claim> {
         self.claims.iter().find(|claim| claim.id == id)
     }
@@ -243,17 +260,17 @@ impl Claim {
         }
     }
 
-    /// Raises its ttl. It never falls, because a late call must not undo a newer one.
+    /// Raises the claim's ttl. It is never lowered, because a late call must not undo a newer one.
     fn extend(&mut self, ttl: Ttl) {
         self.ttl = self.ttl.max(ttl.as_duration());
     }
 
-    /// Whether it holds the key.
+    /// Returns whether the claim is a hold instead of a queue entry.
     pub const fn is_held(&self) -> bool {
         self.token > 0
     }
 
-    /// How long it lasts after a write.
+    /// Returns how long the claim lasts after it was written, not counting any heartbeat.
     pub fn lifetime(&self) -> Duration {
         match (self.is_held(), self.is_given) {
             (true, false) => self.ttl,
@@ -263,23 +280,24 @@ impl Claim {
     }
 }
 
-/// The highest fencing token that was presented for a key. It is a record of its own, so that checks do not conflict with the
-/// lock's writes.
+/// The highest fencing token that was presented for a key. It is stored separately from the
+/// [`LockRecord`], so that fencing checks do not conflict with the lock's writes.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct FenceRecord {
     format: u32,
-    /// The key.
+    /// The full key, because some stores name the record only by a hash of it.
     pub key: String,
     highest: u64,
-    /// When it was written, in milliseconds since 1970.
+    /// When the record was written, in milliseconds since the Unix epoch.
     pub written_ms: i64,
 }
 
 impl RecordCodec for FenceRecord {}
 
 impl FenceRecord {
-    /// Compares a token with the highest one so far. Returns the fence to store, if that must change.
+    /// Compares `token` with the highest token in the `stored` record. Returns the result and,
+    /// unless the token is stale, the new record to store.
     pub fn present(
         key: &Key,
         known: Option<&Self>,
@@ -302,19 +320,19 @@ impl FenceRecord {
     }
 }
 
-/// The last time at which a process did what one does for all: it deleted unused records.
+/// Records when the last sweep started, so that one process can sweep on behalf of all.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct SweepRecord {
     format: u32,
-    /// In milliseconds since 1970.
+    /// When the sweep started, in milliseconds since the Unix epoch.
     pub written_ms: i64,
 }
 
 impl RecordCodec for SweepRecord {}
 
 impl SweepRecord {
-    /// A sweep that begins now.
+    /// Creates the record of a sweep that starts at `wall_ms`.
     pub const fn at(wall: i64) -> Self {
         Self {
             format: FORMAT,
@@ -323,18 +341,18 @@ impl SweepRecord {
     }
 }
 
-/// The highest token of deleted records.
+/// The highest token of all deleted records, which keeps tokens increasing after a sweep.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct FloorRecord {
     format: u32,
-    /// All later grants have larger tokens.
+    /// Every later grant has a token larger than this.
     pub token: u64,
 }
 
 impl RecordCodec for FloorRecord {}
 
 impl FloorRecord {
-    /// A floor at this token.
+    /// Creates a record with `token` as the floor.
     pub const fn at(token: u64) -> Self {
         Self {
             format: FORMAT,

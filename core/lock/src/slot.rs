@@ -1,51 +1,74 @@
-//! The state machine of one (policy, key): a queue of local waiters, at most one backend call in flight, and a hold
-//! with the leases that it serves.
+//! The state machine of one key of one policy.
 //!
-//! A slot has no clock and performs no I/O: [`Slot::handle`] takes an instant and an [`SlotEvent`] and appends [`SlotAction`]s. Its
-//! driver sends [`SlotEvent::Tick`] at [`Slot::next_wake`] and forwards the events of the backend. A late tick is safe,
-//! because every answer is computed against the deadline.
+//! A slot contains the queue of local waiters, at most one backend call in flight, and at most one
+//! hold with the leases that it serves.
+//!
+//! It reads no clock and performs no I/O. Its *driver* (in the sidecar, the engine) passes each
+//! [`SlotEvent`] to [`Slot::handle`] together with the current instant, and executes the resulting
+//! [`SlotAction`]s. The driver also forwards the backend's events, and sends [`SlotEvent::Tick`] at
+//! [`Slot::next_wake`]. A late tick is safe, because the slot checks the deadline before every
+//! response. See [`Slot`] for an example.
 //!
 //! # Rules
-//! 1. **Validity.** A lease is valid while `now` is before its deadline. That is the earliest of the hold's
-//!    [`Deadline`] (counted from before the backend call that made or extended the hold), the lease's own ttl if its
-//!    owner renews it, its idle limit and the end of its `maxHold`. Each event first marks as lost what has expired at
-//!    `now`, so a process that was suspended answers `lost` before anything else.
-//! 2. **One call.** At most one backend call is in flight. Its start is the instant of the event that caused it.
-//! 3. **Unknown is not granted.** An acquire with an unknown outcome is retried with the same [`HoldId`] while a caller
-//!    waits. Otherwise it is abandoned until the backend answers `Settled`, or until twice the ttl has passed since its
-//!    last call. A hold whose deadline passed is abandoned in the same way, because a renewal in flight may have
-//!    extended it.
-//! 4. **A waiter that left never holds.** Its place in the queue is given up at once. A hold that is granted after its
-//!    waiter left goes to the next local waiter, or is released at once (it is not retained, because no caller here
-//!    used it).
-//! 5. **Fifo.** A local waiter is served from the hold without a backend call only if no remote waiter is older.
-//!    Otherwise the hold is released, and the same call queues the oldest local waiter, backdated by its age.
-//! 6. **Any.** Local waiters are served from the hold; while a remote one waits, at most [`MAX_LOCAL_PASSES`] times.
-//! 7. **Retain.** A hold without leases and waiters is released at once, unless this sidecar acquired it within `retain` after
-//!    another use of the key, and no other sidecar held or wanted it in between. Such a hold is marked at the backend when it
-//!    is acquired. It is kept for `retain`, or until another sidecar wants it, and is not renewed beyond that time. The driver
-//!    stops retention for new holds while it does not pay ([`RetentionStats`]).
-//! 8. **Modes.** A hold serves leases of its own mode only. Shared leases are served together, up to the first
-//!    exclusive waiter (local or remote) in the queue.
-//! 9. **Lock delay.** After a lease ended without a release, the hold serves nobody for `lock_delay`. It is kept and
-//!    renewed for that time, so that remote waiters wait too.
-//! 10. **Tokens.** The n-th lease of a hold has the token `T * 1024 + n`; after the last one the key is acquired again.
-//!     A shared hold gets a new `T` before it serves a lease that was requested after the last `T` was assigned,
-//!     because other sidecars may have been granted larger tokens since.
-//! 11. **Ttl.** A hold lasts at least as long as the longest ttl that it serves: a lease with a longer ttl than the
-//!     hold's is granted after a renewal with that ttl. The hold is renewed every third of its ttl while it serves a
-//!     lease, also one that its owner renews, so that the owner learns of a loss at the backend in time.
-//! 12. **Promised expiry (law 13).** A lease never ends before the latest expiry that its owner received, unless the
-//!     backend answers that the hold is gone. If a lease ends without its owner's action (a drain, a lost sibling), its
-//!     hold stays reserved until that expiry, or for its notice (100 ms by default) if the owner is notified on a stream.
-//! 13. **Unconfirmed holds.** After a failed renewal, a lost session, a new connection or a release that asks for the
-//!     backend's answer, the hold serves no further lease until the backend has confirmed it, because the server may have
-//!     lost it.
-//! 14. **Released means free.** A release may still be on its way to the backend, so a try-lock that is refused looks a second
-//!     time after 10 ms. If the hold in its way may be idle, it waits in the queue for 50 ms, and the other sidecar releases
-//!     the hold as for any waiter.
-//! 15. **Sealed holds.** After [`Slot::seal`] a hold serves no further lease and is not retained. Its release leaves the key closed
-//!     at the backend for the rest of the lease's `minHold`, so that this also holds after the process has ended.
+//!
+//! * **Validity.** A lease is valid while `now` is before its deadline, which is the earliest of:
+//!   - the hold's [`Deadline`], counted from the start of the call that acquired or renewed it,
+//!   - the end of the lease's own ttl, if its owner renews it manually,
+//!   - the end of its idle limit,
+//!   - the end of its `maxHold`.
+//! * **Expiry first.** Before the slot handles an event, it marks everything that has expired at
+//!   `now` as lost. A process that was suspended therefore reports `lost` before it does anything
+//!   else.
+//! * **One call.** At most one backend call is in flight. Its start time is the instant of the
+//!   event that caused it.
+//! * **Unknown outcomes.** An acquire with an unknown outcome is retried with the same [`HoldId`]
+//!   as long as a caller waits. After that, the slot sends abandon calls until the backend responds
+//!   with `Settled`, or until all effects of the attempt must have expired (at least twice the ttl
+//!   after its last call). A hold whose deadline has passed is abandoned in the same way, because a
+//!   renewal in flight may have extended it.
+//! * **Cancellation.** A cancelled waiter never gets a lease, and its queue entry is given up
+//!   immediately. If the backend grants the hold anyway, the hold serves the next local waiter or
+//!   is released immediately. It is not retained, because no local caller has used it.
+//! * **FIFO order.** The hold serves a local waiter without a backend call only if no remote waiter
+//!   is older. Otherwise the slot releases the hold, and the same call creates a queue entry for
+//!   the oldest local waiter, backdated to that waiter's arrival.
+//! * **Any order.** The hold serves local waiters first, but they may overtake a remote waiter at
+//!   most [`MAX_LOCAL_PASSES`] times.
+//! * **Retention.** A hold without leases and waiters is normally released immediately. It is
+//!   retained only if this sidecar acquired it within `retain` of its previous use of the key, and
+//!   no other sidecar held or wanted the key in between. The acquire marks such a hold at the
+//!   backend as possibly idle. It is kept for `retain` or until another sidecar wants it, and is
+//!   not renewed beyond that time. The driver disables retention for new holds while it costs more
+//!   than it saves (see [`RetentionStats`]).
+//! * **Modes.** A hold serves only leases of its own mode. Shared waiters are served together, up
+//!   to the first exclusive waiter in the queue, whether local or remote.
+//! * **Lock delay.** After a lease has ended without a release, the hold serves no waiter for
+//!   `lock_delay`. The slot keeps renewing the hold during that time, so that remote waiters have
+//!   to wait too.
+//! * **Tokens.** The n-th lease of a hold gets the token `T * 1024 + n`. When all 1024 tokens are
+//!   used, the key is acquired again. A shared hold needs a new `T` before it serves a lease that
+//!   was requested after the current `T` was assigned, because other sidecars may have been granted
+//!   larger tokens since then.
+//! * **Ttl.** A hold's ttl is at least the longest ttl of its leases. A waiter that requests a
+//!   longer ttl is served only after the hold has been renewed with that ttl. While a hold serves a
+//!   lease, it is renewed every third of its ttl. This includes manually renewed leases, so that
+//!   their owners learn in time if the backend loses the hold.
+//! * **Reported expiries.** The key stays locked until the latest expiry that was reported to a
+//!   lease's owner, unless the owner releases it or the backend responds that the hold is gone
+//!   (invariant: Reported expiries are binding). If the sidecar ends a lease early, for example in
+//!   a drain or because a sibling key was lost, the hold stays reserved until that expiry. If the
+//!   owner is notified on a stream, it stays reserved only for the lease's notice (100 ms by
+//!   default).
+//! * **Unconfirmed holds.** After a failed renewal, a lost session or a reconnect, the server may
+//!   have lost the hold. The hold then serves no new lease until the backend has confirmed it. The
+//!   same applies after a release whose caller requested a confirmation.
+//! * **Try-lock grace period.** The previous holder's release may still be on its way to the
+//!   backend, so a try-lock that finds the key held is retried once after 10 ms (invariant: Prompt
+//!   release). If the conflicting hold may be idle, the try-lock instead waits in the backend's
+//!   queue for 50 ms, which makes the other sidecar release that hold as it would for any waiter.
+//! * **Sealed holds.** After [`Slot::seal`], a hold serves no further lease and is not retained.
+//!   Its release tells the backend to keep the key closed for the remainder of the lease's
+//!   `minHold`, so `minHold` is enforced even after this process has exited.
 //!
 //! [`Deadline`]: crate::Deadline
 //! [`HoldId`]: crate::HoldId
@@ -88,7 +111,87 @@ mod retention;
 mod serve;
 mod view;
 
-/// The state of one key. See the [module](self).
+/// The state machine of one key. The [module documentation](self) lists the rules that it follows.
+///
+/// # Examples
+///
+/// Acquiring a free key. The example acts as both the driver and the backend.
+///
+/// ```
+/// use std::{sync::Arc, time::Duration};
+///
+/// use pawl_lock::{
+///     BackendToken, Deadline, Instant, Key, Owner, Ttl,
+///     backend::{AcquireResponse, HoldGrant},
+///     lease::{LockMode, QueueOrder, RenewMode},
+///     name::HoldIdGenerator,
+///     slot::{
+///         BackendCall, Backoff, CallResponse, NewWaiter, Slot, SlotAction, SlotConfig, SlotEvent,
+///         WaiterId,
+///     },
+/// };
+///
+/// let config = SlotConfig {
+///     order: QueueOrder::Fifo,
+///     lock_delay: Duration::ZERO,
+///     retain: Duration::ZERO,
+///     idle_limit: None,
+///     retry: Backoff {
+///         initial: Duration::from_millis(50),
+///         max: Duration::from_secs(2),
+///         factor: 2,
+///         is_jittered: true,
+///     },
+///     poll_interval: Duration::from_secs(1),
+///     call_timeout: Duration::from_secs(2),
+/// };
+/// let key = Key::try_new("account/42")?;
+/// let mut slot = Slot::new(key, Arc::new(config), HoldIdGenerator::new(0xfeed, 1));
+/// let mut actions = Vec::new();
+///
+/// // A caller requests a lease.
+/// let start = Instant::from_nanos(1_000_000_000);
+/// let ttl = Ttl::try_new(Duration::from_secs(10))?;
+/// let acquire = SlotEvent::Acquire(NewWaiter {
+///     waiter: WaiterId(1),
+///     mode: LockMode::Exclusive,
+///     ttl,
+///     wait_until: start.saturating_add(Duration::from_secs(5)),
+///     renew: RenewMode::Auto,
+///     max_hold: Duration::MAX,
+///     is_attached: false,
+///     owner: Owner::try_new("worker-1")?,
+///     may_retain: false,
+/// });
+/// slot.handle(start, acquire, &mut actions);
+///
+/// // The slot has no hold yet, so it tells the driver to call the backend.
+/// let Some(SlotAction::Call { id, call: BackendCall::Acquire(request), .. }) = actions.pop()
+/// else {
+///     panic!("expected an acquire call");
+/// };
+/// assert_eq!(request.key.as_str(), "account/42");
+///
+/// // The backend grants the hold 3 ms later, with the token 7.
+/// let now = start.saturating_add(Duration::from_millis(3));
+/// let response = CallResponse::Acquire(Ok(AcquireResponse::Granted(HoldGrant {
+///     token: BackendToken::try_new(7)?,
+///     previous: None,
+///     session: 0,
+///     valid_for: None,
+///     wanted: None,
+/// })));
+/// slot.handle(now, SlotEvent::CallFinished { call: id, response }, &mut actions);
+///
+/// // The waiter gets the hold's first lease. Its deadline counts from the start of the call.
+/// let Some(SlotAction::Grant { waiter, grant }) = actions.pop() else {
+///     panic!("expected a grant");
+/// };
+/// assert_eq!(waiter, WaiterId(1));
+/// assert_eq!(grant.token.get(), 7 * 1024);
+/// assert_eq!(grant.deadline, Deadline::after(start, ttl));
+/// # Ok::<(), Box<dyn std::error::Error>>(())
+/// ```
 #[derive(Clone, Debug)]
 pub struct Slot {
     key: Key,
@@ -98,46 +201,56 @@ pub struct Slot {
     queue: Queue,
     leases: Leases,
     phase: Phase,
-    /// The call in flight and when it began. It may outlast its phase, if the hold ends first.
+    /// The id and start time of the call in flight. If the hold ends first, the call outlives the
+    /// phase that started it.
     call: Option<(CallId, Instant)>,
+    /// The oldest known waiter of another sidecar.
     remote: Option<Remote>,
-    /// Whether the backend reported that the key may be free: the next call need not wait for the poll.
+    /// Whether the backend has hinted that the key may be free. If so, the next acquire is sent
+    /// without waiting for the poll interval.
     turn: bool,
-    /// The end of the lock delay, after a lease ended without a release. Until then no waiter is served.
+    /// The end of the lock delay, during which no waiter is served.
     quiet_until: Option<Instant>,
-    /// Until when an owner may still rely on a lease that ended without its action. Until then the hold is not
-    /// released, and serves only leases that are compatible with that one.
+    /// Until this instant, an owner may still rely on a lease that the sidecar has ended. Before
+    /// then the hold is not released, and serves only leases that are compatible with the ended
+    /// one.
     reserved_until: Instant,
-    /// Renewals by callers that wait for a renewal of the hold, and when they arrived.
+    /// Lease renewals that are waiting for a renewal of the hold, each with its arrival time.
     renewals: Vec<(RenewId, LeaseRef, Instant)>,
-    /// Released leases whose callers wait for the backend's answer.
+    /// Released leases whose callers are waiting for the backend's confirmation.
     confirms: Vec<(LeaseRef, confirm::Progress)>,
-    /// How long try-locks wait for the hold in their way: see rule 14. Zero if nothing can free the key for them.
+    /// How long a try-lock waits for a conflicting hold (rule: Try-lock grace period). Zero if
+    /// waiting cannot help.
     look: Duration,
-    /// When the last acquire began.
+    /// When the last acquire request was sent.
     asked_at: Instant,
-    /// When the last lease ended; `None` if another sidecar held or wanted the key since.
+    /// When the last lease ended, or `None` if another sidecar has held or wanted the key since.
     used_at: Option<Instant>,
     /// The token of the hold that served the last lease.
     last_token: Option<BackendToken>,
-    /// [`NewWaiter::may_retain`] of the last caller.
+    /// The most recent waiter's [`NewWaiter::may_retain`].
     may_retain: bool,
+    /// Set once the slot is draining, to the reason that it reports to waiters and leases.
     draining: Option<LossReason>,
+    /// The last busy response since the last grant. Refusals take their details from it.
     last_busy: Option<BusyInfo>,
+    /// The error of the last call, or `None` if that call succeeded.
     last_error: Option<Arc<BackendError>>,
-    /// Whether a retry cannot help until the configuration or the server changes.
+    /// Whether the last acquire failed with an error that only a change to the configuration or the
+    /// server can fix.
     is_permanent_error: bool,
-    /// The last backend session that ended.
+    /// The highest number of a backend session that has ended.
     lost_session: Option<u64>,
-    /// Failed acquires in a row.
+    /// The number of consecutive failed acquires.
     failures: u32,
     calls_made: u64,
     leases_made: u64,
-    /// The latest instant seen so far. An event with an earlier instant is treated as if it had this one.
+    /// The latest instant that was passed to [`Slot::handle`]. Earlier instants are raised to it,
+    /// so that time never runs backwards.
     latest: Instant,
 }
 
-/// The state of a slot, for display.
+/// A snapshot of a slot's state, for display.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct SlotView {
     /// The active leases.
@@ -146,12 +259,14 @@ pub struct SlotView {
     pub waiters: u32,
     /// Whether there is a valid hold, with or without leases.
     pub is_held: bool,
-    /// Whether the hold is reserved for an owner that may still rely on a lease that ended without its action.
+    /// Whether the hold is reserved for an owner that may still rely on a lease that the sidecar
+    /// has ended.
     pub is_reserved: bool,
 }
 
 impl Slot {
-    /// Creates a slot without a hold. `ids` makes the ids of its attempts.
+    /// Creates a slot without a hold. `hold_ids` generates the ids of its attempts, and seeds its
+    /// jitter.
     pub fn new(key: Key, terms: Arc<SlotConfig>, mut ids: HoldIdGenerator) -> Self {
         let jitter = Jitter::seeded_by(ids.next_id());
         Self {
@@ -186,11 +301,12 @@ impl Slot {
         }
     }
 
-    /// Processes an event, and appends the resulting actions to `actions`.
+    /// Handles an event that occurred at `now`, and appends the resulting actions to `actions`.
     pub fn handle(&mut self, now: Instant, event: SlotEvent, actions: &mut Vec<SlotAction>) {
         let now = self.latest.max(now);
         self.latest = now;
         self.expire(now, actions);
+
         match event {
             SlotEvent::Acquire(acquire) => {
                 self.may_retain = acquire.may_retain;
@@ -214,7 +330,7 @@ impl Slot {
                 }
             }
             SlotEvent::Release { lease, confirm } => {
-                self.release_lease(now, lease, confirm, actions)
+                self.release_lease(now, lease, confirm, actions);
             }
             SlotEvent::Revoke { lease, reason } => self.revoke(now, lease, reason, actions),
             SlotEvent::CallFinished {
@@ -247,11 +363,13 @@ impl Slot {
             SlotEvent::Drain(reason) => self.drain(now, reason, actions),
             SlotEvent::Shutdown(farewell) => self.shut_down(now, farewell, actions),
         }
+
         self.settle(now, actions);
         self.answer_confirms(self.draining.unwrap_or(LossReason::Expired), actions);
     }
 
-    /// Serves a new waiter at once if possible, and queues it otherwise.
+    /// Grants a new waiter a lease immediately if the hold can serve it, and queues it otherwise. A
+    /// draining slot refuses it.
     fn arrive(&mut self, now: Instant, waiter: Waiter, actions: &mut Vec<SlotAction>) {
         if let Some(reason) = self.draining {
             actions.push(SlotAction::Refuse {
@@ -260,6 +378,7 @@ impl Slot {
             });
             return;
         }
+
         if let Phase::Holding(hold) = &self.phase
             && self.queue.is_empty()
             && let Admission::Granted(token) = self.admit(now, hold, &waiter)
@@ -268,11 +387,14 @@ impl Slot {
             self.grant(now, waiter, token, actions);
             return;
         }
+
         self.queue.push(waiter);
     }
 
+    /// Records that another sidecar wants the key. Only the oldest remote waiter is remembered.
     fn want(&mut self, now: Instant, remote: Remote) {
         self.used_at = None;
+
         let older = self.remote.filter(|known| known.since <= remote.since);
         self.remote = Some(Remote {
             noted: now,
@@ -280,16 +402,21 @@ impl Slot {
         });
     }
 
-    /// Takes steps until the state allows no more.
+    /// Runs the state machine until it can make no more progress, and refuses the waiters that have
+    /// timed out.
     fn settle(&mut self, now: Instant, actions: &mut Vec<SlotAction>) {
         while self.step(now, actions) {}
+
+        // Refusing a waiter changes the queue, which may allow further steps.
         if !self.is_answer_due() && self.refuse_timed_out(now, actions) {
             while self.step(now, actions) {}
         }
     }
 
-    /// Takes one step. Returns whether another may follow.
+    /// Makes one transition or starts one call. Returns whether another step may be possible.
     fn step(&mut self, now: Instant, actions: &mut Vec<SlotAction>) -> bool {
+        // Between two polls, first refuse the waiters that have timed out, so that the checks below
+        // see the queue without them.
         if let Phase::Waiting { ask_at, .. } = &self.phase
             && self.call.is_none()
             && !self.turn
@@ -298,6 +425,7 @@ impl Slot {
         {
             return true;
         }
+
         let is_leaving = self.queue.is_empty() || self.draining.is_some();
         match &self.phase {
             Phase::Asking(_) | Phase::Releasing { .. } => false,
@@ -315,7 +443,9 @@ impl Slot {
             Phase::Waiting {
                 attempt, ask_at, ..
             } => {
-                // A place in the queue counts from the arrival of its waiter, so another first waiter needs its own.
+                // The attempt cannot be reused if the next waiter needs another mode. In FIFO order
+                // the queue entry is also dated to its waiter's arrival, so a different waiter
+                // needs a new entry.
                 let is_other = self.placed_waiter(now).is_none_or(|first| {
                     let is_dated = attempt.is_placed && self.terms.order == QueueOrder::Fifo;
                     first.mode != attempt.mode || is_dated && first.arrived != attempt.arrived
@@ -324,6 +454,7 @@ impl Slot {
                     self.phase = attempt.clone().abandoned(now, None);
                     return true;
                 }
+
                 if self.call.is_none() && (self.turn || *ask_at <= now) {
                     let attempt = attempt.clone();
                     self.ask_again(now, attempt, actions);
@@ -338,6 +469,7 @@ impl Slot {
                     self.end_abandoning(now);
                     return true;
                 }
+
                 if *ask_at <= now {
                     self.ask_abandon(now, actions);
                 }
@@ -346,15 +478,17 @@ impl Slot {
         }
     }
 
-    /// Whether an acquire can help a waiter: one that waits, one that arrived after the last acquire began, or a try-lock whose
-    /// second look is due.
+    /// Returns whether a new acquire could help any waiter: one that still has time to wait, one
+    /// that arrived after the last acquire was sent, or a try-lock whose grace period is over.
     fn needs_call(&self, now: Instant) -> bool {
         self.queue.first_that_can_wait(now).is_some()
             || self.queue.last_arrival() > Some(self.asked_at)
             || self.queue.next_look(self.look).is_some_and(|at| at <= now)
     }
 
-    /// The waiter that a place in the queue is for: the first one that can wait, or a try-lock if there is none.
+    /// Returns the waiter on whose behalf the slot queues at the backend. This is the first waiter
+    /// that still has time to wait, provided that its mode matches the head of the queue. Otherwise
+    /// it is the head itself.
     fn placed_waiter(&self, now: Instant) -> Option<&Waiter> {
         let first = self.queue.front()?;
         let waiting = self.queue.first_that_can_wait(now);
@@ -365,7 +499,8 @@ impl Slot {
         )
     }
 
-    /// Whether a call is in flight whose answer decides about the first waiter.
+    /// Returns whether the first waiter depends on the call in flight. Waiters do not time out
+    /// until such a call has finished.
     fn is_answer_due(&self) -> bool {
         let is_called = self.call.is_some();
         match &self.phase {
@@ -384,12 +519,14 @@ impl Slot {
         }
     }
 
-    /// When the next [`SlotEvent::Tick`] is due at the latest; `None` if no timer runs.
+    /// Returns the instant by which the driver should send the next [`SlotEvent::Tick`], or `None`
+    /// if no timer is pending.
     pub fn next_wake(&self) -> Option<Instant> {
         let waiters = self
             .queue
             .next_end(self.look())
             .filter(|_| !self.is_answer_due());
+
         let is_callable = self.call.is_none();
         let phase = match &self.phase {
             Phase::Asking(_) | Phase::Releasing { .. } => None,
@@ -403,17 +540,21 @@ impl Slot {
             }
             Phase::Holding(hold) => Some(self.hold_wake(hold)),
         };
+
         [waiters, phase, self.leases.next_end()]
             .into_iter()
             .flatten()
             .min()
     }
 
+    /// Returns the next instant at which the hold needs attention: its deadline, its next renewal,
+    /// or the end of its reservation, lock delay or retention.
     fn hold_wake(&self, hold: &Hold) -> Instant {
         let mut wake = hold.deadline.instant();
         if let Some(renew) = self.renew_due() {
             wake = wake.min(renew);
         }
+
         if self.latest < self.reserved_until {
             wake = wake.min(self.reserved_until);
         } else if let Some(quiet) = self.quiet_until
@@ -427,15 +568,18 @@ impl Slot {
         {
             wake = wake.min(self.retained_until(hold));
         }
+
         wake
     }
 
-    /// Whether the slot has nothing to do: no waiter, no hold and no call in flight. If room is needed, it can be dropped.
+    /// Returns whether the slot has no waiter, no hold and no call in flight. The driver may drop
+    /// such a slot to make room for another.
     pub fn is_unused(&self) -> bool {
         matches!(self.phase, Phase::Free { .. }) && self.call.is_none() && self.queue.is_empty()
     }
 
-    /// Whether the slot is unused, and need not remember a use of the key for [`Terms::retain`].
+    /// Returns whether the slot is unused and its last use is too old to matter for
+    /// [`SlotConfig::retain`]. Dropping such a slot loses nothing.
     pub fn is_idle(&self) -> bool {
         self.is_unused() && !self.remembers_use(self.latest)
     }

@@ -1,38 +1,39 @@
-//! Instants, times to live and the deadline rule.
+//! Instants, ttls and deadlines.
 
 use std::{fmt, time::Duration};
 
-/// An instant on the machine's boot clock (`CLOCK_BOOTTIME`, which counts suspend), in nanoseconds.
+/// An instant on the machine's boot clock, in nanoseconds. That clock (`CLOCK_BOOTTIME`) keeps
+/// running while the machine is suspended.
 ///
-/// Instants come from outside: `pawl_kit::clock` in the daemons, a counter in tests. Instants of two machines must not
-/// be compared.
+/// This crate never reads the clock itself. Instants come from `pawl_kit::clock` in the daemons,
+/// and from a counter in tests. Instants from different machines must not be compared.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct Instant(u64);
 
 impl Instant {
-    /// The instant `nanos` nanoseconds after boot.
+    /// Creates the instant that is `nanos` nanoseconds after boot.
     pub const fn from_nanos(nanos: u64) -> Self {
         Self(nanos)
     }
 
-    /// Nanoseconds since boot.
+    /// Returns the number of nanoseconds since boot.
     pub const fn as_nanos(self) -> u64 {
         self.0
     }
 
-    /// This instant plus `by`; saturates at the end of the range (584 years).
+    /// Adds a duration, saturating at the end of the range (584 years after boot).
     #[must_use]
     pub const fn saturating_add(self, by: Duration) -> Self {
         Self(self.0.saturating_add(nanos(by)))
     }
 
-    /// This instant minus `by`; saturates at boot.
+    /// Subtracts a duration, saturating at boot.
     #[must_use]
     pub const fn saturating_sub(self, by: Duration) -> Self {
         Self(self.0.saturating_sub(nanos(by)))
     }
 
-    /// This instant, rounded up to a whole number of `grain`s after boot; unchanged if `grain` is zero.
+    /// Rounds up to a multiple of `step`. A zero `step` leaves the instant unchanged.
     #[must_use]
     pub const fn round_up(self, grain: Duration) -> Self {
         match self.0.checked_next_multiple_of(nanos(grain)) {
@@ -41,7 +42,8 @@ impl Instant {
         }
     }
 
-    /// This instant, rounded down to a whole number of `grain`s after `phase`; unchanged if `grain` is zero.
+    /// Rounds down to `offset` plus a multiple of `step`. A zero `step` leaves the instant
+    /// unchanged.
     #[must_use]
     pub const fn round_down(self, grain: Duration, phase: Duration) -> Self {
         let since = self.0.saturating_sub(nanos(phase));
@@ -51,7 +53,7 @@ impl Instant {
         }
     }
 
-    /// The time from `earlier` to this instant; zero when `earlier` is later.
+    /// Returns the time elapsed since `earlier`, or zero if `earlier` is later than this instant.
     pub const fn saturating_since(self, earlier: Self) -> Duration {
         Duration::from_nanos(self.0.saturating_sub(earlier.0))
     }
@@ -77,25 +79,26 @@ impl fmt::Debug for Instant {
     }
 }
 
-/// A time to live: 100 ms to 1 h, whole milliseconds.
+/// A time to live, from 100 ms to 1 h in whole milliseconds.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct Ttl(u32);
 
-/// A duration that cannot be a [`Ttl`].
+/// The error for a duration that is outside the range of a [`Ttl`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("a ttl must be from 100ms to 1h, not {}ms", .0.as_millis())]
 pub struct InvalidTtl(Duration);
 
 impl Ttl {
-    /// The shortest time to live. Below it the safety margin of [`Deadline`] leaves too little time for a round trip.
+    /// The shortest ttl. With less, the safety margin of [`Deadline`] would leave too little time
+    /// for a round trip.
     pub const MIN: Self = Self(100);
-    /// The longest time to live.
+    /// The longest ttl.
     pub const MAX: Self = Self(3_600_000);
 
-    /// A time to live, rounded down to whole milliseconds.
+    /// Creates a ttl, rounding down to whole milliseconds.
     ///
     /// # Errors
-    /// [`InvalidTtl`] outside [`Ttl::MIN`] to [`Ttl::MAX`].
+    /// Fails if `ttl` is not from [`Ttl::MIN`] to [`Ttl::MAX`].
     pub fn try_new(ttl: Duration) -> Result<Self, InvalidTtl> {
         match u32::try_from(ttl.as_millis()) {
             Ok(millis) if (Self::MIN.0..=Self::MAX.0).contains(&millis) => Ok(Self(millis)),
@@ -103,7 +106,7 @@ impl Ttl {
         }
     }
 
-    /// The time to live that is closest to `ttl`.
+    /// Creates a ttl, clamping `ttl` to the valid range.
     pub const fn nearest(ttl: Duration) -> Self {
         let millis = ttl.as_millis();
         if millis < Self::MIN.0 as u128 {
@@ -112,6 +115,7 @@ impl Ttl {
         if millis > Self::MAX.0 as u128 {
             return Self::MAX;
         }
+
         #[expect(
             clippy::cast_possible_truncation,
             reason = "compared with the maximum above"
@@ -120,23 +124,24 @@ impl Ttl {
         Self(millis)
     }
 
-    /// Milliseconds, 100 to 3 600 000.
+    /// Returns the ttl in milliseconds, from 100 to 3,600,000.
     pub const fn as_millis(self) -> u32 {
         self.0
     }
 
-    /// The same as a [`Duration`].
+    /// Returns the ttl as a [`Duration`].
     pub const fn as_duration(self) -> Duration {
         Duration::from_millis(self.0 as u64)
     }
 }
 
-/// The local instant from which on a holder must no longer rely on its lock.
+/// The local instant at which a holder must stop relying on its lock.
 ///
-/// `start + ttl - ttl/100 - 2 ms`, where `start` is the instant *before* the request left. The server starts to count
-/// the ttl later, so the holder stops before the server lets anyone else in. The hundredth allows for clocks that run
-/// at different rates, and the 2 ms for the granularity of the server's expiry (the drift of
-/// [Redlock](https://redis.io/docs/latest/develop/use/patterns/distributed-locks/)).
+/// A deadline is `start + ttl - ttl/100 - 2 ms`, where `start` is the instant *before* the request
+/// was sent. The server starts counting the ttl later than that, so the holder stops before the
+/// server grants the key to anyone else. The 1 % allows for clocks that run at different rates, and
+/// the 2 ms for the granularity of the server's expiry. This is the drift allowance of
+/// [Redlock](https://redis.io/docs/latest/develop/use/patterns/distributed-locks/).
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct Deadline(Instant);
 
@@ -144,19 +149,19 @@ impl Deadline {
     /// The allowance for the granularity of the server's expiry.
     pub const GRANULARITY: Duration = Duration::from_millis(2);
 
-    /// The deadline of a ttl that was requested at `start`.
+    /// Returns the deadline for a `ttl` that was requested at `start`.
     pub fn after(start: Instant, ttl: Ttl) -> Self {
         Self(start.saturating_add(Self::validity(ttl)))
     }
 
-    /// The deadline of a hold that was requested at `start` and that the server keeps for `kept`, or for the ttl if that
-    /// is less.
+    /// Like [`Deadline::after`], but for a hold that the server may keep for less than the
+    /// requested `ttl`. If `valid_for` is shorter than `ttl`, it is used instead.
     pub fn within(start: Instant, ttl: Ttl, kept: Option<Duration>) -> Self {
-        let kept = kept.map_or(ttl.as_duration(), |kept| kept.min(ttl.as_duration()));
-        Self(start.saturating_add(Self::less_margin(kept)))
+        let lifetime = kept.map_or(ttl.as_duration(), |kept| kept.min(ttl.as_duration()));
+        Self(start.saturating_add(Self::less_margin(lifetime)))
     }
 
-    /// How long a hold with this `ttl` is valid, counted from before the request.
+    /// Returns how long a holder may rely on a `ttl`, which is the ttl minus the safety margin.
     pub fn validity(ttl: Ttl) -> Duration {
         Self::less_margin(ttl.as_duration())
     }
@@ -166,22 +171,23 @@ impl Deadline {
             .saturating_sub(Self::GRANULARITY)
     }
 
-    /// A deadline at an instant that a different rule determines, such as the end of `maxHold`.
+    /// Creates a deadline at exactly `instant`, without a safety margin. This is for limits such as
+    /// the end of `maxHold`.
     pub const fn at(instant: Instant) -> Self {
         Self(instant)
     }
 
-    /// The instant itself.
+    /// Returns the instant of the deadline.
     pub const fn instant(self) -> Instant {
         self.0
     }
 
-    /// Whether the deadline has passed. At the very instant of the deadline it has.
+    /// Returns whether `now` is at or after the deadline.
     pub fn has_passed(self, now: Instant) -> bool {
         now >= self.0
     }
 
-    /// The time left at `now`; zero after the deadline.
+    /// Returns the time from `now` until the deadline, or zero if it has passed.
     pub fn remaining(self, now: Instant) -> Duration {
         self.0.saturating_since(now)
     }
@@ -196,15 +202,17 @@ mod tests {
         let ttl = Ttl::try_new(Duration::from_secs(10)).unwrap();
         let start = Instant::from_nanos(5_000_000_000);
         let deadline = Deadline::after(start, ttl);
+
         assert_eq!(
             deadline.remaining(start),
             Duration::from_millis(10_000 - 100 - 2)
         );
+
         let last = deadline.instant().saturating_sub(Duration::from_nanos(1));
         assert!(!deadline.has_passed(last));
         assert!(
             deadline.has_passed(deadline.instant()),
-            "it has passed at its own instant"
+            "a deadline has passed as soon as it is reached"
         );
     }
 

@@ -1,22 +1,26 @@
-//! Fencing tokens: numbers that a resource compares to refuse a write from a holder that has lost its lock.
+//! Fencing tokens, which let a resource reject writes from a holder that has lost its lock.
 //!
-//! See [How to do distributed locking](https://martin.kleppmann.com/2016/02/08/how-to-do-distributed-locking.html).
+//! See [How to do distributed
+//! locking](https://martin.kleppmann.com/2016/02/08/how-to-do-distributed-locking.html).
 
 use std::fmt;
 
 /// How many leases one hold can serve before it must be acquired again.
 pub const LEASES_PER_HOLD: u16 = 1024;
 
-/// The token `T` that a backend assigned to a hold: 1 <= T < 2^43, larger for every later hold of the same key.
+/// The token `T` that a backend assigns to a hold. It is in the range `1..2^43`, and is larger for
+/// every later hold of the same key.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct BackendToken(u64);
 
-/// The token of a lease: 1 <= t < 2^53 (exact in a JSON number that is read as a double), unique per (policy, key),
-/// larger for every later grant. It is `T * 1024 + n`, where `n` counts the leases of the hold.
+/// The token of a lease. It is larger for every later grant of the same key within a policy.
+///
+/// The value is `T * 1024 + n`, where `T` is the hold's [`BackendToken`] and `n` counts the hold's
+/// leases. It is in the range `1..2^53`, so it stays exact when a JSON parser reads it as a double.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct FencingToken(u64);
 
-/// A number outside the range of its kind of token.
+/// The error for a number that is outside the range of a token type.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("a token must be from 1 to {most}, not {token}")]
 pub struct InvalidToken {
@@ -30,10 +34,10 @@ impl BackendToken {
     /// The largest token, 2^43 - 1.
     pub const MAX: Self = Self((1 << 43) - 1);
 
-    /// A backend's token.
+    /// Creates a token from a number that a backend assigned.
     ///
     /// # Errors
-    /// [`InvalidToken`] outside [`BackendToken::MIN`] to [`BackendToken::MAX`].
+    /// Fails if `token` is not from [`BackendToken::MIN`] to [`BackendToken::MAX`].
     pub const fn try_new(token: u64) -> Result<Self, InvalidToken> {
         if token >= Self::MIN.0 && token <= Self::MAX.0 {
             Ok(Self(token))
@@ -45,13 +49,13 @@ impl BackendToken {
         }
     }
 
-    /// The number.
+    /// Returns the token as an integer.
     pub const fn get(self) -> u64 {
         self.0
     }
 
-    /// The fencing token of lease number `n` of this hold; `None` if the hold has served all of its leases (`n >=
-    /// 1024`) and must be acquired again.
+    /// Returns the fencing token for this hold's lease number `n`, counted from 0. Returns `None`
+    /// once `n` reaches [`LEASES_PER_HOLD`], at which point the key must be acquired again.
     pub const fn lease(self, n: u16) -> Option<FencingToken> {
         if n < LEASES_PER_HOLD {
             Some(FencingToken(self.0 * LEASES_PER_HOLD as u64 + n as u64))
@@ -67,10 +71,10 @@ impl FencingToken {
     /// The largest token, 2^53 - 1.
     pub const MAX: Self = Self((1 << 53) - 1);
 
-    /// A fencing token that a caller presents.
+    /// Creates a token from a number, such as one that a caller presents.
     ///
     /// # Errors
-    /// [`InvalidToken`] outside [`FencingToken::MIN`] to [`FencingToken::MAX`].
+    /// Fails if `token` is not from [`FencingToken::MIN`] to [`FencingToken::MAX`].
     pub const fn try_new(token: u64) -> Result<Self, InvalidToken> {
         if token >= Self::MIN.0 && token <= Self::MAX.0 {
             Ok(Self(token))
@@ -82,19 +86,21 @@ impl FencingToken {
         }
     }
 
-    /// The number.
+    /// Returns the token as an integer.
     pub const fn get(self) -> u64 {
         self.0
     }
 }
 
-macro_rules! shown_as_number {
+/// Implements `Display` and `Debug` to print the bare number.
+macro_rules! impl_fmt_as_number {
     ($($name:ident),*) => {$(
         impl fmt::Display for $name {
             fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
                 fmt::Display::fmt(&self.0, f)
             }
         }
+
         impl fmt::Debug for $name {
             fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
                 fmt::Display::fmt(&self.0, f)
@@ -102,7 +108,7 @@ macro_rules! shown_as_number {
         }
     )*};
 }
-shown_as_number!(BackendToken, FencingToken);
+impl_fmt_as_number!(BackendToken, FencingToken);
 
 #[cfg(test)]
 mod tests {
@@ -115,12 +121,13 @@ mod tests {
         let tokens: Vec<_> = (0..LEASES_PER_HOLD)
             .map(|n| hold.lease(n).unwrap())
             .collect();
+
         assert!(tokens.is_sorted_by(|a, b| a < b));
         assert!(tokens.last() < next.lease(0).as_ref());
         assert_eq!(
             hold.lease(LEASES_PER_HOLD),
             None,
-            "then the hold must be acquired again"
+            "a hold has no tokens beyond its last lease"
         );
     }
 

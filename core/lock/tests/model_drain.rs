@@ -1,12 +1,15 @@
-//! A model of renewal, release and drain of one hold, with a backend that answers late or never.
+//! A model check of renewing, releasing and draining one hold, with a backend that responds late or
+//! not at all.
 //!
-//! The slot is the real one. Each of its calls may reach the server at any later time, even after the slot's timeout,
-//! or never; its answer may be lost. The process may be suspended. Between any two steps another owner may acquire a
-//! free key. A tick is a second, and a call times out at the next tick.
+//! The model runs the real slot. Each of its requests may reach the server at any later time (even
+//! after the call has timed out) or never, and each response may be lost. The process may be
+//! suspended, and another owner may acquire the key between any two steps if it is free. One tick
+//! is one second, and a call times out at the next tick.
 //!
-//! Each variant lacks one safeguard ([`Flaw`]), and the checker must find the violation.
+//! To show that the model can detect bugs, each [`ModelFlaw`] removes one safeguard, and the
+//! checker must find the resulting violation.
 
-#![allow(clippy::unwrap_used, clippy::panic, reason = "a test program")]
+#![allow(clippy::unwrap_used, clippy::panic, reason = "test code")]
 
 #[path = "model_drain/slot.rs"]
 mod ours;
@@ -23,39 +26,42 @@ use pawl_lock::{
 use server::{Reply, Sent, Server, Verb, Who};
 use stateright::{Checker as _, HasDiscoveries, Model, Property};
 
+/// The ttl of all holds, in ticks.
 const TTL: u8 = 3;
 
-/// The longest drain, whatever the backend does: twice the ttl, because a call may arrive as late as the ttl allows,
-/// plus the timeout of the last call.
+/// The maximum duration of a drain in ticks, whatever the backend does. It is twice the ttl,
+/// because a request may arrive up to one ttl late, plus the timeout of the last call.
 const DRAIN: u8 = 2 * TTL + 1;
 
-/// The safeguard that is missing.
+/// A safeguard that is deliberately removed from the model.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Flaw {
     None,
-    /// A renewal does not compare the owner.
+    /// A renewal does not check who owns the hold.
     RenewsAnyone,
     /// A renewal creates a hold if there is none.
     RenewsEndedHolds,
-    /// A release does not compare the owner.
+    /// A release does not check who owns the hold.
     ReleasesAnyone,
-    /// An abandonment does not block an acquire that arrives after it.
+    /// An abandon call does not block an acquire that arrives after it.
     ForgetsAbandonments,
-    /// An acquire without an answer counts as refused.
+    /// An acquire that times out is treated as not applied.
     TimeoutIsRefusal,
-    /// A renewal without an answer counts as successful.
+    /// A renewal that times out is treated as successful.
     TimeoutIsSuccess,
 }
 
+/// The parameters that bound the state space.
 #[derive(Clone, Copy)]
 struct Drain {
     flaw: Flaw,
-    /// The number of callers of the slot.
+    /// The number of callers that may request the lock.
     callers: u64,
-    /// The largest number of timed-out requests that may still be in flight.
+    /// The maximum number of timed-out requests that may still be in flight.
     late: usize,
-    /// How many ticks the process may be suspended for in total before it drains.
+    /// The total number of ticks for which the process may be suspended before the drain.
     sleep: u8,
+    /// The tick at which time stops.
     end: u8,
 }
 
@@ -66,63 +72,69 @@ struct State {
     /// The last lease that the slot granted.
     lease: Option<u64>,
     callers: u64,
-    /// When the drain began.
+    /// The tick at which the drain started.
     drained: Option<u8>,
-    /// When the slot last called the backend to acquire or renew each hold.
+    /// For each hold, the tick of the last call that could acquire or renew it.
     asked: BTreeMap<HoldId, u8>,
-    /// The call whose answer the slot waits for.
+    /// The call whose response the slot is waiting for.
     waits_for: Option<Sent>,
     /// The requests in flight.
     requests: Vec<Sent>,
-    /// The answer in flight.
+    /// The response in flight.
     answer: Option<Reply>,
     server: Server,
-    /// Until when the other owner relies on its lock.
+    /// The tick until which the other owner relies on its lock.
     other: Option<u8>,
     has_taken: bool,
     slept: u8,
     seen: Seen,
 }
 
-/// Events that have occurred on the way to a state.
+/// The events that have occurred on the path to a state.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default)]
-#[expect(clippy::struct_excessive_bools, reason = "a list of events")]
+#[expect(
+    clippy::struct_excessive_bools,
+    reason = "each flag records an independent event"
+)]
 struct Seen {
-    /// The slot requested a hold after the drain began.
+    /// The slot tried to acquire or renew a hold after the drain had started.
     new_call: bool,
     /// A call timed out.
     timeout: bool,
-    /// A call of the slot changed the other owner's hold.
+    /// One of the slot's calls changed the other owner's hold.
     harm: bool,
     /// A renewal arrived after its hold was released.
     late_renewal: bool,
     /// An acquire arrived after its attempt was abandoned.
     late_acquire: bool,
-    /// A release succeeded, but its answer was lost.
+    /// A release took effect, but its response was lost.
     lost_release: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Action {
-    /// A caller requests the lock, without a timeout.
+    /// A caller requests the lock, and waits indefinitely.
     Ask,
     Release,
     Drain,
     /// The request with this index arrives at the server.
     Arrive(usize),
+    /// The response in flight reaches the slot.
     CallAnswer,
+    /// The other owner acquires the free key.
     Take,
     Tick,
-    /// A tick while the process is suspended.
+    /// A tick passes while the process is suspended.
     Sleep,
 }
 
 impl State {
-    /// Sends an event to the slot, and puts its calls in flight.
+    /// Passes an event to the slot, and sends the resulting calls to the server.
     fn send(&mut self, event: SlotEvent) {
         let mut actions = Vec::new();
         self.slot.slot.handle(at(self.now), event, &mut actions);
         self.slot.text = format!("{:?}", self.slot.slot);
+
         for action in actions {
             match action {
                 slot::SlotAction::Call { id, call, .. } => {
@@ -131,6 +143,7 @@ impl State {
                         self.asked.insert(hold, self.now);
                         self.seen.new_call |= self.drained.is_some();
                     }
+
                     self.waits_for = Some(sent);
                     self.requests.push(sent);
                 }
@@ -140,25 +153,31 @@ impl State {
         }
     }
 
+    /// Returns whether the slot would tell the owner that its lease is still valid.
     fn believes(&self) -> bool {
         let lease = self.lease.map(LeaseRef);
         let view = lease.and_then(|lease| self.slot.slot.lease(at(self.now), lease));
         view.is_some_and(|view| matches!(view.state, LeaseState::Held | LeaseState::Uncertain))
     }
 
+    /// Applies a request at the server. Its response is sent only if the slot is still waiting for
+    /// it.
     fn arrive(&mut self, flaw: Flaw, index: usize) {
         let request = self.requests.remove(index);
         let was_ended = self.server.ended.contains(&request.hold);
         self.seen.late_renewal |= request.verb == Verb::Renew && was_ended;
         self.seen.late_acquire |= request.verb == Verb::Acquire && was_ended;
+
         let others = self.server.held.filter(|(who, _)| *who == Who::Other);
         let reply = self.server.apply(flaw, self.now, request);
         self.seen.harm |= others.is_some() && self.server.held != others;
+
         if self.waits_for == Some(request) {
             self.answer = Some(reply);
         }
     }
 
+    /// Advances the clock by one tick, and removes the holds that have expired at the server.
     fn pass(&mut self) {
         self.now += 1;
         let now = self.now;
@@ -166,13 +185,16 @@ impl State {
         self.other = self.other.filter(|until| now < *until);
     }
 
+    /// Advances the clock, times out the pending call, and wakes the slot.
     fn tick(&mut self, flaw: Flaw, late: usize) {
         self.pass();
+
         let now = self.now;
         if let Some(call) = self.waits_for.take_if(|call| call.at < now) {
             self.seen.timeout = true;
             let was_done = self.answer.take().is_some();
             self.seen.lost_release |= was_done && matches!(call.verb, Verb::Release(_));
+
             let answer = call.timeout_answer(flaw);
             self.send(SlotEvent::CallFinished {
                 call: CallId(call.call),
@@ -180,14 +202,16 @@ impl State {
             });
         }
         self.send(SlotEvent::Tick);
+
         let is_late = |sent: &&Sent| self.waits_for != Some(**sent);
         if self.requests.iter().filter(is_late).count() > late {
-            // The oldest one is lost.
+            // Drop the oldest request, to keep the state space bounded.
             self.requests.remove(0);
         }
     }
 
-    /// Whether no further event can affect this slot.
+    /// Returns whether the drain has finished and nothing of the slot is left in the network or at
+    /// the server.
     fn is_finished(&self) -> bool {
         self.is_drained() && self.requests.is_empty() && self.server.ours().is_none()
     }
@@ -229,13 +253,16 @@ impl Model for Drain {
         if state.is_finished() {
             return;
         }
+
         if state.now < self.end {
             actions.push(Action::Tick);
         }
         if state.now < self.end && state.slept < self.sleep && state.drained.is_none() {
             actions.push(Action::Sleep);
         }
-        // Callers that arrive after the drain are refused at once, which adds no states worth checking.
+
+        // A caller that arrives during the drain is refused immediately, which adds no interesting
+        // states.
         if state.callers < self.callers && state.drained.is_none() {
             actions.push(Action::Ask);
         }
@@ -245,6 +272,7 @@ impl Model for Drain {
         if state.callers > 0 && state.drained.is_none() {
             actions.push(Action::Drain);
         }
+
         actions.extend((0..state.requests.len()).map(Action::Arrive));
         if state.answer.is_some() {
             actions.push(Action::CallAnswer);
@@ -256,6 +284,7 @@ impl Model for Drain {
 
     fn next_state(&self, last: &State, action: Action) -> Option<State> {
         let mut state = last.clone();
+
         match action {
             Action::Ask => {
                 state.callers += 1;
@@ -293,6 +322,7 @@ impl Model for Drain {
                 state.pass();
             }
         }
+
         Some(state)
     }
 
@@ -316,13 +346,13 @@ impl Model for Drain {
             Property::always("a drain requests no hold", |_, state: &State| {
                 !state.seen.new_call
             }),
-            Property::always("a drain ends", |_, state: &State| {
+            Property::always("a drain finishes in bounded time", |_, state: &State| {
                 state
                     .drained
                     .is_none_or(|since| state.now < since + DRAIN || state.slot.slot.is_idle())
             }),
             Property::always(
-                "without a fault a drain releases at once",
+                "without a fault a drain releases immediately",
                 |_, state: &State| {
                     let may_wait = state.seen.timeout || state.waits_for.is_some();
                     state.drained.is_none() || may_wait || state.slot.slot.is_idle()
@@ -334,7 +364,7 @@ impl Model for Drain {
             Property::sometimes("an acquire arrives after the drain", |_, state: &State| {
                 state.seen.late_acquire && state.is_drained()
             }),
-            Property::sometimes("a release's answer is lost", |_, state: &State| {
+            Property::sometimes("the response to a release is lost", |_, state: &State| {
                 state.seen.lost_release && state.other.is_some()
             }),
             Property::sometimes("the last caller is served", |model, state: &State| {
@@ -346,7 +376,8 @@ impl Model for Drain {
     }
 }
 
-const ONE: &str = "one believer";
+// The names of the properties that the flawed models must violate.
+const ONE: &str = "mutual exclusion";
 
 const UNHARMED: &str = "no call changes another owner's hold";
 
@@ -362,8 +393,8 @@ const ONE_CALLER: Drain = Drain {
     end: 7,
 };
 
-/// The second caller's attempt is part of the release of the first one's hold, or the caller still waits when the drain
-/// begins.
+/// With a second caller, the release of the first hold can include the next acquire, and a caller
+/// can still be waiting when the drain starts.
 const TWO_CALLERS: Drain = Drain {
     callers: 2,
     late: 1,
@@ -371,7 +402,7 @@ const TWO_CALLERS: Drain = Drain {
     ..ONE_CALLER
 };
 
-/// The process may be suspended for up to a whole ttl, so that answers arrive after the deadline.
+/// The process may be suspended for up to one ttl, so that responses can arrive after the deadline.
 const ASLEEP: Drain = Drain {
     late: 1,
     sleep: TTL,
@@ -379,13 +410,16 @@ const ASLEEP: Drain = Drain {
     ..ONE_CALLER
 };
 
+/// Explores the whole state space, and asserts that all properties hold.
 fn assert_sound(model: Drain) {
     let checker = model.checker().threads(2).spawn_bfs().join();
     eprintln!("{} states", checker.unique_state_count());
+
     checker.assert_properties();
     assert!(checker.unique_state_count() > 10_000);
 }
 
+/// Asserts that the checker finds a violation of `property` in a model with this flaw.
 fn assert_found(flaw: Flaw, property: &'static str) {
     let found = HasDiscoveries::AnyOf([property].into());
     let twin = Drain { flaw, ..ONE_CALLER };

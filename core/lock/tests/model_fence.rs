@@ -1,31 +1,33 @@
-//! A model of fenced writes: leases expire, a holder pauses, a write arrives late.
+//! A model check of fenced writes. Clients increment a value under a lock, while their leases
+//! expire, they pause, and their writes arrive late.
 //!
-//! With the fencing check every accepted write survives. Without it one is overwritten by a holder that read an older
-//! value.
+//! If the resource checks fencing tokens, no accepted write is lost. If it does not, a client that
+//! read an older value can overwrite a newer one.
 
-#![allow(clippy::unwrap_used, clippy::panic, reason = "a test program")]
+#![allow(clippy::unwrap_used, clippy::panic, reason = "test code")]
 
 use stateright::{Checker as _, Model, Property};
 
-/// The number of clients.
 const CLIENTS: usize = 2;
-/// The number of leases that each client may have.
+/// The number of leases that each client may acquire.
 const TURNS: u8 = 2;
 
 struct Fenced {
-    /// Whether the resource compares tokens.
+    /// Whether the resource checks fencing tokens.
     checks: bool,
 }
 
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 struct State {
-    /// The holder, as the lock service knows it. The lease expires there whatever the client believes.
+    /// The holder according to the lock service. The lease can expire there without the client
+    /// noticing.
     holder: Option<usize>,
-    /// The last token granted.
+    /// The last token that was granted.
     token: u8,
     clients: [Client; CLIENTS],
-    /// The value of the resource, and the highest token that it received.
+    /// The value of the resource, which each write is meant to increment.
     value: u8,
+    /// The highest token that the resource has seen.
     highest: u8,
     /// The number of accepted writes.
     accepted: u8,
@@ -43,7 +45,8 @@ enum Step {
     Holding {
         token: u8,
     },
-    /// It has read the value and will write the next one, at any later time.
+    /// The client has read the value. It may pause for any time before it writes the incremented
+    /// one.
     Read {
         token: u8,
         value: u8,
@@ -95,6 +98,7 @@ impl Model for Fenced {
                 Step::Sent { .. } => actions.push(Action::Arrive(id)),
             }
         }
+
         if state.holder.is_some() {
             actions.push(Action::Expire);
         }
@@ -113,7 +117,8 @@ impl Model for Fenced {
                 let Step::Holding { token } = state.clients[id].step else {
                     return None;
                 };
-                // A read presents the token too, so that older writes are refused from then on.
+                // A read also presents its token, so that the resource rejects writes with older
+                // tokens from then on.
                 if self.checks && token < state.highest {
                     state.clients[id].step = Step::Idle;
                 } else {
@@ -126,6 +131,7 @@ impl Model for Fenced {
                 let Step::Read { token, value } = state.clients[id].step else {
                     return None;
                 };
+
                 state.clients[id].step = Step::Sent {
                     token,
                     value: value + 1,
@@ -135,11 +141,13 @@ impl Model for Fenced {
                 let Step::Sent { token, value } = state.clients[id].step else {
                     return None;
                 };
+
                 if !self.checks || token >= state.highest {
                     state.highest = state.highest.max(token);
                     state.value = value;
                     state.accepted += 1;
                 }
+
                 state.clients[id].step = Step::Idle;
                 if state.holder == Some(id) {
                     state.holder = None;
@@ -147,6 +155,7 @@ impl Model for Fenced {
             }
             Action::Expire => state.holder = None,
         }
+
         Some(state)
     }
 
@@ -155,14 +164,14 @@ impl Model for Fenced {
             Property::always("no update is lost", |_, state: &State| {
                 state.value == state.accepted
             }),
-            // These states must be reachable, or the model would prove nothing: a write that arrives after a later
-            // holder's.
-            Property::sometimes("all turns are used", |_, state: &State| {
+            // The following states must be reachable, or the model would prove nothing. In
+            // particular, a write must be able to arrive after that of a later holder.
+            Property::sometimes("all leases are used", |_, state: &State| {
                 state.clients.iter().all(|client| client.turns == 0)
                     && state.clients.iter().all(|client| client.step == Step::Idle)
             }),
             Property::sometimes(
-                "a late write is refused or does harm",
+                "a lease ends without an accepted write",
                 |_, state: &State| {
                     state.token > state.accepted
                         && state.clients.iter().all(|client| client.step == Step::Idle)

@@ -1,35 +1,41 @@
-//! A model of the protocol of heartbeats (`pawl_lock::record::heartbeat`): one key that a holder has and a taker wants.
+//! A model check of the heartbeat protocol in `pawl_lock::record::heartbeat`. A *holder* has the
+//! key, and a *contender* tries to take it over.
 //!
-//! Each write may arrive at any later time, or never, and so may its answer. Time is counted in ticks. Both sides read the same
-//! clock, because the difference between clocks is the margin of `Deadline`, which the simulation of the backend has.
+//! Every write and every response may arrive at any later time, or never. Time is counted in ticks.
+//! Both sides read the same clock: differences between real clocks are covered by the margin of
+//! `Deadline`, which the backend's simulation tests.
 //!
-//! Each variant lacks one safeguard ([`Flaw`]), and the checker must find the violation.
+//! To show that the model can detect bugs, each [`ModelFlaw`] removes one safeguard, and the
+//! checker must find the resulting violation.
 
-#![allow(clippy::unwrap_used, clippy::panic, reason = "a test program")]
+#![allow(clippy::unwrap_used, clippy::panic, reason = "test code")]
 
 use std::collections::BTreeSet;
 
 use stateright::{Checker as _, HasDiscoveries, Model, Property};
 
+/// The ttl of the hold and of its heartbeat, in ticks.
 const TTL: u8 = 2;
 
-/// The safeguard that is missing.
+/// A safeguard that is deliberately removed from the model.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Flaw {
     None,
-    /// The key is taken although the heartbeat can still beat.
+    /// The contender takes the key without first stopping the heartbeat.
     TakesWithoutStopping,
-    /// A hold that is written again keeps the number of beats of its first write.
+    /// When the holder rewrites its hold, it keeps the beat count of the first write.
     KeepsOldAnchor,
-    /// A hold says how many beats were answered, not how many were sent.
+    /// A hold stores the number of acknowledged beats instead of the number of beats sent.
     CountsAnswers,
-    /// A beat does not compare the version.
+    /// A beat is written without checking the record's version.
     BeatsAnyVersion,
-    /// A stopped heartbeat ends all of its holds at once, whenever they were written.
+    /// Stopping a heartbeat immediately ends all of its holds, even those written after the last
+    /// beat.
     EndsAllAtOnce,
-    /// A heartbeat is stopped before its ttl has passed.
+    /// The contender stops a heartbeat before its ttl has passed.
     StopsEarly,
-    /// A missing heartbeat counts as stopped, without a placeholder that must stay silent first.
+    /// The contender treats a missing heartbeat as stopped, instead of writing a placeholder and
+    /// waiting for the ttl.
     TrustsMissingHeartbeat,
 }
 
@@ -38,10 +44,11 @@ struct State {
     time: u8,
     key: Key,
     heartbeat: Heartbeat,
+    /// The requests and responses in flight.
     wire: BTreeSet<Message>,
     holder: Holder,
     taker: Taker,
-    /// Whether somebody may still delete the heartbeat's record.
+    /// Whether the heartbeat record may still be deleted. This happens at most once.
     may_delete: bool,
 }
 
@@ -49,7 +56,8 @@ struct State {
 struct Key {
     version: u8,
     is_taken: bool,
-    /// How many beats the holder had sent when it wrote the hold; `None` if the hold refers to no heartbeat.
+    /// The number of beats that the holder had sent when it wrote the hold, or `None` if the hold
+    /// does not refer to a heartbeat.
     beats: Option<u8>,
 }
 
@@ -61,6 +69,8 @@ struct Heartbeat {
     is_missing: bool,
 }
 
+/// A write to the store, or the response to a successful write. In a write, `version` is the
+/// version that the record must have. `sent_at` is the tick at which the write was sent.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 enum Message {
     Renew {
@@ -101,25 +111,27 @@ enum Message {
 
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 struct Holder {
-    /// It relies on its hold before this time.
+    /// The holder relies on its hold until this tick.
     until: u8,
-    /// Whether its heartbeat extends the hold.
+    /// Whether the hold refers to the heartbeat, so that beats extend it.
     is_extended: bool,
     key: u8,
     heartbeat: u8,
     sent: u8,
     answered: u8,
-    /// How often it may still write the hold itself.
+    /// How many more times the holder may renew the hold by writing the lock record.
     renewals: u8,
 }
 
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 struct Taker {
-    /// The key and the heartbeat as they were last seen, and since when.
+    /// The last observed lock record, and the tick at which it was observed.
     key: Option<(Key, u8)>,
+    /// The last observed heartbeat, and the tick at which it was observed.
     heartbeat: Option<(Heartbeat, u8)>,
-    /// The beats of the heartbeat when it was stopped.
+    /// The heartbeat's beat count at the time it was stopped.
     stopped: Option<u8>,
+    /// If the contender has taken the key, the tick until which it relies on its hold.
     until: Option<u8>,
 }
 
@@ -138,6 +150,7 @@ enum Action {
 
 struct Heartbeats {
     flaw: Flaw,
+    /// The tick at which time stops.
     end: u8,
     renewals: u8,
     has_deletion: bool,
@@ -189,11 +202,14 @@ impl Model for Heartbeats {
             wire,
             ..
         } = state;
+
         if *time < self.end {
             actions.push(Action::Tick);
         }
-        // A message that is never delivered is a lost one.
+
+        // Lost messages need no action of their own, because a message may never be delivered.
         actions.extend(wire.iter().copied().map(Action::Deliver));
+
         if *time < holder.until {
             if holder.renewals > 0 {
                 actions.push(Action::Renew);
@@ -202,12 +218,14 @@ impl Model for Heartbeats {
                 actions.push(Action::Beat);
             }
         }
+
         if taker.until.is_some() {
             return;
         }
         if state.may_delete {
             actions.push(Action::Delete);
         }
+
         let is_sent = |is_it: fn(&Message) -> bool| wire.iter().any(is_it);
         if taker.key.map(|(key, _)| key.version) != Some(state.key.version) {
             actions.push(Action::LookAtKey);
@@ -216,6 +234,7 @@ impl Model for Heartbeats {
         {
             actions.push(Action::LookAtHeartbeat);
         }
+
         let ttl = TTL - u8::from(self.flaw == Flaw::StopsEarly);
         let is_silent = taker
             .heartbeat
@@ -223,6 +242,7 @@ impl Model for Heartbeats {
         if is_silent && !is_sent(|message| matches!(message, Message::Stop { .. })) {
             actions.push(Action::Stop);
         }
+
         let is_over = self.is_over(taker, *time);
         if is_over && !is_sent(|message| matches!(message, Message::Take { .. })) {
             actions.push(Action::Take);
@@ -232,6 +252,7 @@ impl Model for Heartbeats {
     fn next_state(&self, last: &State, action: Action) -> Option<State> {
         let mut state = last.clone();
         let time = state.time;
+
         match action {
             Action::Tick => state.time += 1,
             Action::Renew => {
@@ -241,6 +262,7 @@ impl Model for Heartbeats {
                     Flaw::CountsAnswers => Some(state.holder.answered),
                     _ => Some(state.holder.sent),
                 };
+
                 state.wire.insert(Message::Renew {
                     version: state.holder.key,
                     beats,
@@ -291,12 +313,13 @@ impl Model for Heartbeats {
                 self.deliver(&mut state, message);
             }
         }
+
         Some(state)
     }
 
     fn properties(&self) -> Vec<Property<Self>> {
         vec![
-            Property::always("one believer", |_, state: &State| {
+            Property::always("mutual exclusion", |_, state: &State| {
                 let taker = state.taker.until;
                 let is_taker = taker.is_some_and(|until| state.time < until);
                 !(state.time < state.holder.until && is_taker)
@@ -313,11 +336,12 @@ impl Model for Heartbeats {
 }
 
 impl Heartbeats {
-    /// Whether the taker may take the key, by what it has seen.
+    /// Returns whether the contender's observations show that the hold has expired.
     fn is_over(&self, taker: &Taker, time: u8) -> bool {
         let Some((key, since)) = taker.key else {
             return false;
         };
+
         let is_own_over = time >= since + TTL;
         match key.beats {
             _ if key.is_taken => false,
@@ -326,12 +350,15 @@ impl Heartbeats {
                 let is_silent = |(_, since)| time >= since + TTL;
                 is_own_over && taker.heartbeat.is_some_and(is_silent)
             }
+            // If the stopped heartbeat had no beat after the hold was written, the hold lasts for
+            // its own ttl.
             Some(sent) => taker.stopped.is_some_and(|beats| {
                 beats > sent || is_own_over || self.flaw == Flaw::EndsAllAtOnce
             }),
         }
     }
 
+    /// Applies a write to the store, or passes a response to its recipient.
     fn deliver(&self, state: &mut State, message: Message) {
         let time = state.time;
         let State {
@@ -342,7 +369,9 @@ impl Heartbeats {
             taker,
             ..
         } = state;
+
         match message {
+            // Writes succeed only if the record still has the expected version.
             Message::Renew { version, beats, at } if key.version == version => {
                 *key = Key {
                     version: version + 1,
@@ -391,58 +420,76 @@ impl Heartbeats {
                 };
                 wire.insert(Message::Taken { at });
             }
-            // After a conflict the current version is known.
+
+            // After a conflict, the holder learns the record's current version.
             Message::Renew { .. } if !key.is_taken => holder.key = key.version,
             Message::Beat { .. } if !heartbeat.is_stopped && heartbeat.beats > 0 => {
                 holder.heartbeat = heartbeat.version;
             }
-            // A lost hold stays lost.
+
+            _ => Self::deliver_response(time, holder, taker, message),
+        }
+    }
+
+    /// Handles the response to a successful write, and ignores any other message.
+    fn deliver_response(time: u8, holder: &mut Holder, contender: &mut Taker, message: Message) {
+        match message {
+            // The holder ignores responses that arrive after its deadline, because a lost hold
+            // stays lost.
             Message::Renewed {
                 version,
-                at,
-                is_extended,
+                at: sent_at,
+                is_extended: uses_heartbeat,
             } if time < holder.until => {
                 holder.key = holder.key.max(version);
-                holder.is_extended |= is_extended;
-                holder.until = holder.until.max(at + TTL);
+                holder.is_extended |= uses_heartbeat;
+                holder.until = holder.until.max(sent_at + TTL);
             }
-            Message::Beaten { version, at } if time < holder.until => {
+            Message::Beaten {
+                version,
+                at: sent_at,
+            } if time < holder.until => {
                 holder.heartbeat = holder.heartbeat.max(version);
                 holder.answered += 1;
                 if holder.is_extended {
-                    holder.until = holder.until.max(at + TTL);
+                    holder.until = holder.until.max(sent_at + TTL);
                 }
             }
-            Message::Stopped { beats } => taker.stopped = Some(beats),
-            Message::Taken { at } if time < at + TTL => taker.until = Some(at + TTL),
+            Message::Stopped { beats } => contender.stopped = Some(beats),
+            Message::Taken { at: sent_at } if time < sent_at + TTL => {
+                contender.until = Some(sent_at + TTL);
+            }
             _ => {}
         }
     }
 }
 
+/// Explores the whole state space of the correct protocol, and asserts that all properties hold.
 fn is_safe(end: u8, has_deletion: bool) {
-    let flaw = Flaw::None;
     let model = Heartbeats {
-        flaw,
+        flaw: Flaw::None,
         end,
         renewals: 1,
         has_deletion,
     };
+
     let checker = model.checker().threads(2).spawn_bfs().join();
     checker.assert_properties();
 }
 
+/// Asserts that the checker finds two simultaneous holders in a model with this flaw.
 fn is_found(flaw: Flaw, end: u8) {
     let model = Heartbeats {
         flaw,
         end,
-        // Only a hold that is written twice can keep an old number.
+        // A stale beat count requires that the hold is written twice.
         renewals: 1 + u8::from(flaw == Flaw::KeepsOldAnchor),
         has_deletion: flaw == Flaw::TrustsMissingHeartbeat,
     };
-    let found = HasDiscoveries::AllOf(["one believer"].into());
+
+    let found = HasDiscoveries::AllOf(["mutual exclusion"].into());
     let checker = model.checker().finish_when(found).spawn_bfs().join();
-    checker.assert_any_discovery("one believer");
+    checker.assert_any_discovery("mutual exclusion");
 }
 
 #[test]
@@ -470,7 +517,7 @@ fn a_missing_heartbeat_that_counts_as_stopped_makes_two_holders() {
     is_found(Flaw::TrustsMissingHeartbeat, 3);
 }
 
-/// These take a minute or more.
+/// Checks with larger state spaces, which take a minute or more.
 mod larger_bounds {
     use super::{Flaw, is_found, is_safe};
 

@@ -1,13 +1,15 @@
-//! A model of Redlock with the rules of `pawl_lock::quorum`. Two clients acquire, renew and release at three nodes,
-//! while holds expire, a node restarts without its data, clocks jump, and clients pause (time may pass between any two
-//! steps).
+//! A model check of Redlock, using the rules in `pawl_lock::quorum`.
 //!
-//! A tick is a second. A client asks the nodes one after another, in any order, and decides at any later time.
+//! Two clients acquire, renew and release a key on three nodes. Meanwhile holds expire, a node
+//! restarts without its data, a clock jumps, and clients pause, because time may pass between any
+//! two steps. One tick is one second. A client sends its requests to the nodes one at a time, in
+//! any order, and evaluates the votes at any later time.
 //!
-//! In two variants the checker must find two believers: a node that counts at once after its restart, and a node whose
-//! clock jumps ahead (Redlock does not survive this, as `docs/backends/redlock.md` says).
+//! In two variants of the model, the checker must find two simultaneous holders: if a node's vote
+//! counts immediately after its restart, and if a node's clock jumps ahead. The latter is a known
+//! limit of Redlock (see `docs/backends/redlock.md`).
 
-#![allow(clippy::unwrap_used, clippy::panic, reason = "a test program")]
+#![allow(clippy::unwrap_used, clippy::panic, reason = "test code")]
 
 use std::time::Duration;
 
@@ -19,24 +21,25 @@ use stateright::{Checker as _, HasDiscoveries, Model, Property};
 
 const NODES: usize = 3;
 const CLIENTS: usize = 2;
+/// The ttl of all holds, in ticks.
 const TTL: u8 = 2;
-/// The first tick, at which all nodes have been up for long enough.
+/// The first tick. By then, all nodes have been up long enough for their votes to count.
 const START: u8 = 10;
 const END: u8 = 14;
-/// The node that restarts. All nodes behave the same, so one is enough.
+/// The node that restarts. All nodes behave identically, so restarting one of them is enough.
 const RESTARTING: usize = 2;
-/// The node whose clock jumps, a different one.
+/// The node whose clock jumps. It differs from the node that restarts.
 const JUMPING: usize = 0;
 
 #[derive(Clone, Copy)]
 struct Redlock {
-    /// Whether a restarted node counts only after it has been up for longer than the ttl.
+    /// Whether a restarted node's vote counts only once it has been up for longer than the ttl.
     waits_after_restart: bool,
-    /// Whether a node's clock may also jump ahead.
+    /// Whether a clock may jump ahead as well as back.
     jumps_ahead: bool,
-    /// How often a clock may jump back.
+    /// The maximum number of clock jumps.
     jumps: u8,
-    /// How often a node may restart.
+    /// The maximum number of restarts.
     restarts: u8,
 }
 
@@ -47,36 +50,43 @@ struct State {
     clients: [Client; CLIENTS],
     restarts: u8,
     jumps: u8,
-    /// The largest token granted. `has_fallen` notes a grant whose token was not larger than all before.
+    /// The highest token that has been granted.
     token: u64,
+    /// Whether a grant's token failed to exceed all earlier ones. Only checked until a node
+    /// restarts.
     has_fallen: bool,
     has_renewed: bool,
 }
 
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 struct Node {
-    /// The holder, its expiry and its number.
+    /// The current hold, as `(client, expiry tick, assigned number)`.
     held: Option<(usize, u8, u64)>,
     up_since: u8,
+    /// The last number that the node has assigned.
     last: u64,
 }
 
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 enum Client {
-    /// It has not started.
+    /// The client has not started yet.
     Fresh,
+    /// The client is collecting votes.
     Asking {
         start: u8,
         proposed: u64,
         votes: [Option<Reply>; NODES],
     },
-    /// It has a grant. During a renewal, `renewal` has its start and the answers of the nodes.
+    /// The client holds the lock.
     Granted {
+        /// The start of the acquire or renewal from which the deadline counts.
         since: u8,
+        /// The renewal in progress: its start, and whether each node has extended the hold.
         renewal: Option<(u8, [Option<bool>; NODES])>,
     },
-    /// Its deadline passed. Its holds at the nodes expire there.
+    /// The deadline has passed. The client leaves its holds to expire at the nodes.
     Lost,
+    /// The client has released its holds.
     Done,
 }
 
@@ -103,7 +113,7 @@ enum Action {
 }
 
 fn ttl() -> Ttl {
-    Ttl::try_new(Duration::from_secs(u64::from(TTL))).expect("it is a ttl")
+    Ttl::try_new(Duration::from_secs(u64::from(TTL))).expect("the ttl is in range")
 }
 
 fn at(tick: u8) -> Instant {
@@ -115,7 +125,7 @@ fn token(number: u64) -> BackendToken {
 }
 
 fn quorum() -> Quorum {
-    Quorum::try_new(NODES).expect("three nodes decide")
+    Quorum::try_new(NODES).expect("three nodes are a valid quorum")
 }
 
 fn verdict(votes: &[Option<Reply>; NODES]) -> VoteResult {
@@ -131,6 +141,7 @@ fn verdict(votes: &[Option<Reply>; NODES]) -> VoteResult {
 }
 
 impl State {
+    /// Returns whether the client considers itself the holder.
     fn believes(&self, client: usize) -> bool {
         match self.clients[client] {
             Client::Granted { since, .. } => {
@@ -140,6 +151,7 @@ impl State {
         }
     }
 
+    /// Removes the client's holds from all nodes.
     fn let_go(&mut self, client: usize) {
         for node in &mut self.nodes {
             if node.held.is_some_and(|(holder, ..)| holder == client) {
@@ -149,7 +161,8 @@ impl State {
         self.clients[client] = Client::Done;
     }
 
-    /// The second phase: asks each node that granted to assign the largest number.
+    /// Runs the second phase of an acquire, in which each node that granted the hold is requested
+    /// to assign the largest number. Returns the token if a majority then agrees on it.
     fn agree(&mut self, client: usize, wanted: u64) -> Option<BackendToken> {
         let mut numbers = Vec::new();
         for node in &mut self.nodes {
@@ -162,18 +175,23 @@ impl State {
                 numbers.push(token(number));
             }
         }
+
         quorum().agreed(&numbers)
     }
 
+    /// Finishes an acquire whose votes are decided. Unless it has won in time, the client releases
+    /// its holds.
     fn decide(&mut self, client: usize) {
         let Client::Asking { start, votes, .. } = self.clients[client].clone() else {
             return;
         };
+
         let token = match verdict(&votes) {
             VoteResult::Granted(token) => Some(token),
             VoteResult::Raise(largest) => self.agree(client, largest.get()),
             _ => None,
         };
+
         match token {
             Some(token) if is_still_valid(at(start), at(self.now), ttl()) => {
                 self.has_fallen |= self.restarts == 0 && token.get() <= self.token;
@@ -187,6 +205,7 @@ impl State {
         }
     }
 
+    /// Sends a renewal to one node, and records the response.
     fn extend(&mut self, client: usize, node: usize) {
         let is_extended = match &mut self.nodes[node].held {
             Some((holder, until, _)) if *holder == client => {
@@ -195,6 +214,7 @@ impl State {
             }
             _ => false,
         };
+
         if let Client::Granted {
             renewal: Some((_, votes)),
             ..
@@ -206,18 +226,22 @@ impl State {
 }
 
 impl Redlock {
+    /// Sends an acquire to one node, and records its vote.
     fn ask(self, state: &mut State, client: usize, index: usize) {
         let now = state.now;
         let node = &mut state.nodes[index];
-        // A node may report an uptime that is almost a second too long.
+
+        // Assume the worst case, in which the node reports an uptime that is a second too long.
         let uptime = Duration::from_secs(u64::from(now - node.up_since) + 1);
         let is_counted = !self.waits_after_restart || is_eligible(uptime, ttl());
+
         let Client::Asking {
             votes, proposed, ..
         } = &mut state.clients[client]
         else {
             return;
         };
+
         votes[index] = Some(if !is_counted {
             Reply::Silent
         } else if node.held.is_some() {
@@ -256,10 +280,12 @@ impl Model for Redlock {
         if state.now < END {
             actions.push(Action::Tick);
         }
-        for (client, is) in state.clients.iter().enumerate() {
-            match is {
-                // The first client starts at the first tick, because only the delay of the other one matters. The wall
-                // clock of the second client was set back, so it proposes a smaller number.
+
+        for (client, client_state) in state.clients.iter().enumerate() {
+            match client_state {
+                // The first client starts only at the first tick, because all that matters is the
+                // delay between the two. The second client's wall clock is behind, so it proposes a
+                // smaller number.
                 Client::Fresh if client == 1 || state.now == START => {
                     actions.push(Action::Begin {
                         client,
@@ -284,7 +310,8 @@ impl Model for Redlock {
                     renewal: Some((_, votes)),
                     ..
                 } => {
-                    if quorum().is_majority(votes.iter().flatten().filter(|is| **is).count()) {
+                    let extended = votes.iter().flatten().filter(|vote| **vote).count();
+                    if quorum().is_majority(extended) {
                         actions.push(Action::Renewed { client });
                     } else {
                         let open = (0..NODES).filter(|node| votes[*node].is_none());
@@ -294,6 +321,7 @@ impl Model for Redlock {
                 Client::Fresh | Client::Lost | Client::Done => {}
             }
         }
+
         if state.restarts < self.restarts {
             actions.push(Action::Restart { node: RESTARTING });
         }
@@ -307,6 +335,7 @@ impl Model for Redlock {
 
     fn next_state(&self, last: &State, action: Action) -> Option<State> {
         let mut state = last.clone();
+
         match action {
             Action::Tick => {
                 state.now += 1;
@@ -315,6 +344,7 @@ impl Model for Redlock {
                         node.held = None;
                     }
                 }
+
                 for client in 0..CLIENTS {
                     if matches!(state.clients[client], Client::Granted { .. })
                         && !state.believes(client)
@@ -367,18 +397,19 @@ impl Model for Redlock {
                 state.nodes[node].held = None;
             }
         }
+
         Some(state)
     }
 
     fn properties(&self) -> Vec<Property<Self>> {
         vec![
-            Property::always("one believer", |_, state: &State| {
+            Property::always("mutual exclusion", |_, state: &State| {
                 (0..CLIENTS)
                     .filter(|client| state.believes(*client))
                     .count()
                     <= 1
             }),
-            Property::always("tokens climb", |_, state: &State| !state.has_fallen),
+            Property::always("tokens increase", |_, state: &State| !state.has_fallen),
             Property::sometimes("a renewed hold is released", |_, state: &State| {
                 state.has_renewed && state.clients[0] == Client::Done
             }),
@@ -402,6 +433,7 @@ const SOUND: Redlock = Redlock {
 #[test]
 fn there_is_one_believer_and_tokens_climb() {
     let checker = SOUND.checker().threads(2).spawn_bfs().join();
+
     checker.assert_properties();
     eprintln!("{} states", checker.unique_state_count());
     assert!(checker.unique_state_count() > 10_000);
@@ -414,9 +446,10 @@ fn a_clock_that_is_set_back_breaks_no_law() {
         restarts: 0,
         ..SOUND
     };
+
     let checker = model.checker().threads(2).spawn_bfs().join();
-    checker.assert_no_discovery("one believer");
-    checker.assert_no_discovery("tokens climb");
+    checker.assert_no_discovery("mutual exclusion");
+    checker.assert_no_discovery("tokens increase");
     checker.assert_any_discovery("a renewed hold is released");
     assert!(checker.unique_state_count() > 10_000);
 }
@@ -427,9 +460,10 @@ fn a_node_that_counts_at_once_after_its_restart_makes_two_believers() {
         waits_after_restart: false,
         ..SOUND
     };
+
     let found = HasDiscoveries::AnyFailures;
     let checker = twin.checker().finish_when(found).spawn_bfs().join();
-    checker.assert_any_discovery("one believer");
+    checker.assert_any_discovery("mutual exclusion");
 }
 
 #[test]
@@ -440,7 +474,8 @@ fn a_node_whose_clock_jumps_ahead_makes_two_believers() {
         restarts: 0,
         ..SOUND
     };
+
     let found = HasDiscoveries::AnyFailures;
     let checker = twin.checker().finish_when(found).spawn_bfs().join();
-    checker.assert_any_discovery("one believer");
+    checker.assert_any_discovery("mutual exclusion");
 }

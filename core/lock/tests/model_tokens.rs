@@ -1,16 +1,18 @@
-//! A model of fencing tokens: the leases of successive holds have the tokens `T * 1024 + n`.
+//! A model check of fencing tokens. The n-th lease of a hold gets the token `T * 1024 + n`, where
+//! `T` is the backend's token for that hold.
 //!
-//! If the backend's `T` increases with each hold, tokens are unique and increase in the order of grants. A backend
-//! whose `T` does not, for example after the loss of its data and its clock, repeats one.
+//! As long as `T` increases with each hold, the tokens are unique and increase in the order of
+//! their grants. If it does not, for example because the backend has lost both its data and its
+//! clock, a token can be repeated.
 
-#![allow(clippy::unwrap_used, clippy::panic, reason = "a test program")]
+#![allow(clippy::unwrap_used, clippy::panic, reason = "test code")]
 
 use pawl_lock::token::{BackendToken, LEASES_PER_HOLD};
 use stateright::{Checker as _, Model, Property};
 
-/// The largest number of holds.
+/// The maximum number of holds on one path through the model.
 const HOLDS: usize = 3;
-/// The largest number of grants.
+/// The maximum number of leases on one path through the model.
 const GRANTS: usize = 6;
 
 struct Tokens {
@@ -20,26 +22,27 @@ struct Tokens {
 
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 struct State {
-    /// The last `T`.
+    /// The last `T` that the backend assigned.
     last: u64,
     holds: usize,
-    /// The current hold: its `T`, and how many leases it has served.
+    /// The `T` of the current hold, and the number of leases that it has served.
     hold: Option<(u64, u16)>,
-    /// The tokens of leases, in the order of their grants.
+    /// The tokens of all leases, in the order in which they were granted.
     granted: Vec<u64>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Action {
-    /// Acquires a hold; `T` increases by this number, at least 1.
+    /// Acquires a hold whose `T` exceeds the previous one by this amount.
     Take(u64),
     /// Grants a lease from the hold.
     Serve,
-    /// Skips to the last `left` leases of the hold, because only its end matters.
+    /// Skips ahead until the hold has only `remaining` tokens left. The tokens in between add no
+    /// interesting states.
     ServeMost { left: u16 },
     /// Ends the hold.
     End,
-    /// The backend loses its last `T`.
+    /// The backend loses its last `T`, and starts again from the initial value.
     Forget,
 }
 
@@ -79,6 +82,7 @@ impl Model for Tokens {
 
     fn next_state(&self, last: &State, action: Action) -> Option<State> {
         let mut state = last.clone();
+
         match action {
             Action::Take(by) => {
                 state.last += by;
@@ -88,7 +92,8 @@ impl Model for Tokens {
             Action::Serve => {
                 let (token, served) = state.hold?;
                 let backend = BackendToken::try_new(token).ok()?;
-                // A hold without tokens left must be acquired again.
+                // This returns `None` if the hold has run out of tokens, so the model must acquire
+                // a new hold.
                 let lease = backend.lease(served)?;
                 state.granted.push(lease.get());
                 state.hold = Some((token, served + 1));
@@ -100,24 +105,28 @@ impl Model for Tokens {
             Action::End => state.hold = None,
             Action::Forget => state.last = 5,
         }
+
         Some(state)
     }
 
     fn properties(&self) -> Vec<Property<Self>> {
         vec![
-            Property::always("tokens climb", |_, state: &State| {
+            Property::always("tokens increase", |_, state: &State| {
                 state.granted.is_sorted_by(|one, next| one < next)
             }),
             Property::sometimes("a hold serves its last lease", |_, state: &State| {
                 let last = u64::from(LEASES_PER_HOLD) - 1;
                 state.granted.iter().any(|token| token % 1024 == last)
             }),
-            Property::sometimes("the next hold follows at once", |_, state: &State| {
-                state
-                    .granted
-                    .windows(2)
-                    .any(|pair| pair[0] + 1 == pair[1] && pair[1] % 1024 == 0)
-            }),
+            Property::sometimes(
+                "consecutive holds have adjacent tokens",
+                |_, state: &State| {
+                    state
+                        .granted
+                        .windows(2)
+                        .any(|pair| pair[0] + 1 == pair[1] && pair[1] % 1024 == 0)
+                },
+            ),
         ]
     }
 }
@@ -132,5 +141,5 @@ fn tokens_climb_over_changes_of_the_hold() {
 #[test]
 fn a_backend_token_that_does_not_increase_breaks_the_order() {
     let checker = Tokens { climbs: false }.checker().spawn_bfs().join();
-    checker.assert_any_discovery("tokens climb");
+    checker.assert_any_discovery("tokens increase");
 }

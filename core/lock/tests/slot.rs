@@ -1,11 +1,9 @@
-//! Single scenarios of a slot. Each tests a rule that the random runs of `world.rs` reach only by chance of timing.
+//! Scripted scenarios for a single slot.
+//!
+//! Each scenario tests a rule that depends on exact timing, which the random simulation in
+//! `world.rs` would reach only by chance.
 
-#![allow(
-    missing_docs,
-    clippy::unwrap_used,
-    clippy::panic,
-    reason = "a test program"
-)]
+#![allow(missing_docs, clippy::unwrap_used, clippy::panic, reason = "test code")]
 
 #[path = "slot/endings.rs"]
 mod endings;

@@ -1,12 +1,14 @@
-//! Runs slots against a reference lock in a simulated world, where requests and answers are lost or late, sidecars are
-//! suspended, and callers arrive, leave and forget. It generates 12 000 cases. A failing one is shrunk, printed, and
-//! kept in `world/seeds.txt`.
+//! A deterministic simulation that runs slots against a reference lock and checks the invariants.
+//!
+//! In the simulated world, requests and responses are lost or delayed, sidecars are suspended, and
+//! callers arrive, disconnect, or never release their leases. Each run generates 12,000 random
+//! plans. If a plan fails, proptest shrinks it, prints it, and saves its seed in `world/seeds.txt`.
 
 #![allow(
     missing_docs,
     clippy::too_many_lines,
     clippy::unnecessary_wraps,
-    reason = "a test program"
+    reason = "test code"
 )]
 
 #[path = "world/laws.rs"]
@@ -32,7 +34,7 @@ use run::{Notices, World};
 
 const SIDECARS: usize = 3;
 
-/// The file for failing seeds, which run first from then on.
+/// Stores the seeds of failed cases in a file. Later runs replay them before any new case.
 fn seeds() -> Option<Box<dyn FailurePersistence>> {
     Some(Box::new(FileFailurePersistence::Direct(concat!(
         env!("CARGO_MANIFEST_DIR"),
@@ -40,15 +42,17 @@ fn seeds() -> Option<Box<dyn FailurePersistence>> {
     ))))
 }
 
-fn acquire(shared: f64) -> impl Strategy<Value = Do> {
+/// Generates an acquire, which is shared with the given probability.
+fn acquire(shared_probability: f64) -> impl Strategy<Value = Do> {
     let times = (
         100_u64..4_000,
         prop_oneof![Just(0_u64), 1_u64..5_000],
         300_u64..20_000,
     );
+
     (
         0..SIDECARS,
-        prop::bool::weighted(shared),
+        prop::bool::weighted(shared_probability),
         prop::bool::weighted(0.3),
         times,
     )
@@ -64,6 +68,7 @@ fn acquire(shared: f64) -> impl Strategy<Value = Do> {
         )
 }
 
+/// Generates an ordinary action of a caller.
 fn ordinary(shared: f64) -> impl Strategy<Value = Do> {
     prop_oneof![
         5 => acquire(shared),
@@ -75,6 +80,7 @@ fn ordinary(shared: f64) -> impl Strategy<Value = Do> {
     ]
 }
 
+/// Generates a fault, or an event that ends leases early.
 fn fault() -> impl Strategy<Value = Do> {
     let fate = prop_oneof![
         Just(Fate::RequestLost),
@@ -89,6 +95,7 @@ fn fault() -> impl Strategy<Value = Do> {
         Just(Notices::Lost),
         (10_u64..3_000).prop_map(|ms| Notices::Late(Duration::from_millis(ms))),
     ];
+
     prop_oneof![
         6 => (0..SIDECARS, fate).prop_map(|(sidecar, fate)| Do::Fate { sidecar, fate }),
         2 => (0..SIDECARS, notices).prop_map(|(sidecar, notices)| Do::Notices { sidecar, notices }),
@@ -100,6 +107,7 @@ fn fault() -> impl Strategy<Value = Do> {
     ]
 }
 
+/// Generates a plan: a list of steps, each with its delay in milliseconds after the previous one.
 fn plan(what: impl Strategy<Value = Do>) -> impl Strategy<Value = Vec<(u64, Do)>> {
     let pace = prop_oneof![4 => 0_u64..60, 1 => 60_u64..1_500];
     prop::collection::vec((pace, what), 1..60)
@@ -109,6 +117,7 @@ fn order() -> impl Strategy<Value = QueueOrder> {
     prop_oneof![Just(QueueOrder::Fifo), Just(QueueOrder::Any)]
 }
 
+/// Generates the lock delay and the retention time, in milliseconds.
 fn delays() -> impl Strategy<Value = (u64, u64)> {
     (
         prop_oneof![3 => Just(0_u64), 1 => 1_u64..1_000],
@@ -124,11 +133,12 @@ proptest! {
         plan in plan(prop_oneof![3 => ordinary(0.3), 1 => fault()]),
         order in order(),
         (lock_delay, retain) in delays(),
-        poll in 100_u64..1_000,
-        grants_to_places: bool,
+        poll_ms in 100_u64..1_000,
+        supports_handover: bool,
     ) {
-        let mut world = World::new(SIDECARS, terms(order, lock_delay, retain, poll));
-        world.server.grants_to_places = grants_to_places;
+        let mut world = World::new(SIDECARS, terms(order, lock_delay, retain, poll_ms));
+        world.server.grants_to_places = supports_handover;
+
         world.play(plan);
     }
 }
@@ -141,11 +151,13 @@ proptest! {
         plan in plan(ordinary(0.0)),
         order in order(),
         (_, retain) in delays(),
-        grants_to_places: bool,
+        supports_handover: bool,
     ) {
         let mut world = World::new(SIDECARS, terms(order, 0, retain, 400));
-        world.server.grants_to_places = grants_to_places;
+        world.server.grants_to_places = supports_handover;
+
         world.play(plan);
-        prop_assert_eq!(world.unknowns, 0, "no call times out in a world without faults");
+
+        prop_assert_eq!(world.unknowns, 0, "no call may time out in a world without faults");
     }
 }

@@ -1,8 +1,9 @@
-//! Errors of backend calls, and whether a retry can help.
+//! The errors of backend calls.
 
 use std::{borrow::Cow, error::Error as StdError, fmt, sync::Arc};
 
-/// A backend call that failed.
+/// The error of a failed backend call. It states what kind of failure occurred, and whether the
+/// call may have taken effect.
 #[derive(Clone, Debug)]
 pub struct BackendError {
     category: ErrorCategory,
@@ -12,48 +13,52 @@ pub struct BackendError {
     source: Option<Arc<dyn StdError + Send + Sync>>,
 }
 
-/// The kind of failure. It is a metric label, and the problem `code` follows from it.
+/// The kind of failure. It is used as a metric label, and determines the `code` of the API's error
+/// response.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub enum ErrorCategory {
-    /// No answer before the timeout.
+    /// No response arrived before the timeout.
     Timeout,
-    /// No connection, or it broke.
+    /// The connection could not be established, or was lost.
     Connection,
-    /// The server is reachable but cannot serve now: it is loading, failing over, busy, read-only or out of
-    /// connections.
+    /// The server is reachable but cannot serve requests right now: it is loading, failing over,
+    /// busy, read-only or out of connections.
     Unavailable,
-    /// The server is out of memory or disk space, or at a limit.
+    /// The server is out of memory or disk space, or has reached a limit.
     Full,
-    /// Credentials, permissions or other settings are wrong: only a change of the configuration helps.
+    /// Credentials, permissions or other settings are wrong. Only a configuration change can fix
+    /// this.
     Config,
-    /// The TLS handshake failed: a certificate is expired, names a different host or comes from an unknown authority.
+    /// The TLS handshake failed: a certificate is expired, names a different host or comes from an
+    /// unknown authority.
     Tls,
     /// The server's configuration makes locks unsafe.
     Unsafe,
-    /// The server's answer could not be parsed.
+    /// The server's response could not be parsed.
     Protocol,
 }
 
 /// Whether a failed call may have taken effect.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub enum CallOutcome {
-    /// It did not, and cannot later.
+    /// The call had no effect, and cannot have one later.
     NotApplied,
-    /// It may have, or may still do so later.
+    /// The call may have taken effect, or may still do so.
     Unknown,
 }
 
-/// Whether a retry can help.
+/// How soon a failed call is worth retrying.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub enum RetryAdvice {
-    /// Yes, after a backoff.
+    /// The failure is probably transient, so retry after a backoff.
     Backoff,
-    /// Only after a change of the configuration or the server: ask again rarely.
+    /// The failure persists until the configuration or the server changes, so retry only rarely.
     Rarely,
 }
 
 impl BackendError {
-    /// A failure. The message is shown to callers and operators. It names the server and the remedy, never a secret.
+    /// Creates an error. The message is shown to callers and operators. It should name the server
+    /// and the remedy, and must not contain secrets.
     pub fn new(
         category: ErrorCategory,
         outcome: CallOutcome,
@@ -68,12 +73,12 @@ impl BackendError {
         }
     }
 
-    /// A failure of a call that had no effect, and cannot have one later.
+    /// Creates an error for a call that had no effect and cannot have one later.
     pub fn not_applied(category: ErrorCategory, message: impl Into<Cow<'static, str>>) -> Self {
         Self::new(category, CallOutcome::NotApplied, message)
     }
 
-    /// A failure without an answer: the outcome is unknown.
+    /// Creates the error for a call that timed out. Its outcome is unknown.
     pub fn timeout() -> Self {
         Self::new(
             ErrorCategory::Timeout,
@@ -82,43 +87,45 @@ impl BackendError {
         )
     }
 
-    /// Adds the cause, which is for the log.
+    /// Attaches the underlying cause, which is meant for the log.
     #[must_use]
     pub fn with_source(mut self, source: impl Into<Box<dyn StdError + Send + Sync>>) -> Self {
         self.source = Some(Arc::from(source.into()));
         self
     }
 
-    /// Adds a condition's reason in `CamelCase`, for failures whose category does not say what to change.
+    /// Attaches a `CamelCase` reason for the policy's status condition. Use this if the category
+    /// alone does not say what to fix.
     #[must_use]
     pub const fn with_reason(mut self, reason: &'static str) -> Self {
         self.reason = Some(reason);
         self
     }
 
-    /// The same with another outcome, where an earlier try of the same call may have had its effect.
+    /// Overrides the outcome, for example because an earlier try of the same call may have taken
+    /// effect.
     #[must_use]
     pub const fn with_outcome(mut self, outcome: CallOutcome) -> Self {
         self.outcome = outcome;
         self
     }
 
-    /// The condition's reason, if one was given.
+    /// Returns the reason that was set with [`BackendError::with_reason`].
     pub const fn reason(&self) -> Option<&'static str> {
         self.reason
     }
 
-    /// The kind of failure.
+    /// Returns the kind of failure.
     pub const fn category(&self) -> ErrorCategory {
         self.category
     }
 
-    /// Whether the call may have taken effect.
+    /// Returns whether the call may have taken effect.
     pub const fn outcome(&self) -> CallOutcome {
         self.outcome
     }
 
-    /// Whether a retry can help.
+    /// Returns how soon the call is worth retrying, which depends on the category.
     pub const fn retry(&self) -> RetryAdvice {
         match self.category {
             ErrorCategory::Config | ErrorCategory::Tls | ErrorCategory::Unsafe => {
@@ -140,14 +147,14 @@ impl fmt::Display for BackendError {
 }
 
 impl StdError for BackendError {
-    // The cause itself and not its `Arc`, because drivers downcast it.
+    // Return the cause itself instead of its `Arc`, so that callers can downcast it.
     fn source(&self) -> Option<&(dyn StdError + 'static)> {
         Some(self.source.as_deref()?)
     }
 }
 
 impl ErrorCategory {
-    /// All categories, for label sets and documents.
+    /// All categories, for initializing metric labels and generating documentation.
     pub const ALL: [Self; 8] = [
         Self::Timeout,
         Self::Connection,
@@ -159,7 +166,7 @@ impl ErrorCategory {
         Self::Protocol,
     ];
 
-    /// The category as metrics name it.
+    /// Returns the category's metric label.
     pub const fn as_str(self) -> &'static str {
         match self {
             Self::Timeout => "timeout",

@@ -1,11 +1,11 @@
-//! Percent-encoding (RFC 3986, 2.1): bytes as `%` and two hexadecimal digits.
+//! Percent-encoding (RFC 3986, section 2.1), which writes a byte as `%` and two hexadecimal digits.
 
 use std::{borrow::Cow, fmt::Write as _};
 
-/// Why a text cannot be decoded.
+/// The reason why a string cannot be percent-decoded.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum PercentError {
-    /// A `%` without its digits.
+    /// A `%` is not followed by two hexadecimal digits.
     #[error("a % is not followed by two hexadecimal digits")]
     Digits,
     /// The decoded bytes are not UTF-8.
@@ -13,35 +13,38 @@ pub enum PercentError {
     Utf8,
 }
 
-/// Encodes `%` and every character that is not printable ASCII. Two different texts stay different, and a text of printable
-/// ASCII without `%` stays as it is.
+/// Encodes `%` and every byte that is not printable ASCII, and leaves all other bytes unchanged.
+/// Different inputs always give different outputs.
 pub fn encode(text: &str) -> Cow<'_, str> {
     let is_kept = |byte: u8| matches!(byte, b' '..=b'~') && byte != b'%';
     if text.bytes().all(is_kept) {
         return Cow::Borrowed(text);
     }
+
     let mut encoded = String::with_capacity(text.len() * 2);
     for byte in text.bytes() {
         if is_kept(byte) {
             encoded.push(char::from(byte));
         } else {
-            // Writing to a String does not fail.
+            // Writing to a `String` cannot fail.
             let _ = write!(encoded, "%{byte:02X}");
         }
     }
     Cow::Owned(encoded)
 }
 
-/// Takes the encoding off, once.
+/// Decodes one level of percent-encoding, so `%2525` becomes `%25`.
 ///
 /// # Errors
-/// [`PercentError`].
+/// Fails if an escape sequence is invalid, or if the decoded bytes are not UTF-8.
 pub fn decode(text: &str) -> Result<Cow<'_, str>, PercentError> {
     let mut parts = text.split('%');
     let mut decoded = match parts.next() {
         Some(first) if first.len() < text.len() => first.as_bytes().to_vec(),
         _ => return Ok(Cow::Borrowed(text)),
     };
+
+    // Each remaining part starts with the two digits of an escape sequence.
     for part in parts {
         let (digits, rest) = part
             .as_bytes()
@@ -52,6 +55,7 @@ pub fn decode(text: &str) -> Result<Cow<'_, str>, PercentError> {
         decoded.push(u8::try_from(byte).unwrap_or_default());
         decoded.extend_from_slice(rest);
     }
+
     String::from_utf8(decoded)
         .map(Cow::Owned)
         .map_err(|_| PercentError::Utf8)
@@ -75,6 +79,7 @@ mod tests {
             assert_eq!(encoded, expected);
             assert_eq!(decode(&encoded).as_deref(), Ok(text));
         }
+
         for (wrong, error) in [
             ("%", PercentError::Digits),
             ("a%2", PercentError::Digits),

@@ -29,7 +29,9 @@ fn only_odd_numbers_from_three_to_fifteen_decide() {
 #[test]
 fn a_verdict_is_final_as_early_as_possible() {
     use Vote::{Granted, Refused, Silent};
-    let (low, high) = (Granted(token(7)), Granted(token(9)));
+    let low = Granted(token(7));
+    let high = Granted(token(9));
+
     for (votes, expected) in [
         (&[][..], VoteResult::Undecided),
         (&[low, low], VoteResult::Undecided),
@@ -76,6 +78,7 @@ fn the_retry_hint_waits_for_enough_nodes_to_be_free() {
     };
     let mut ballot = Ballot::new(quorum(5));
     ballot.count(Vote::Granted(token(1)));
+
     assert_eq!(
         ballot.retry_in(seconds(&[9, 2, 5])),
         Some(Duration::from_secs(5))
@@ -97,6 +100,7 @@ fn a_grant_is_not_valid_at_its_deadline() {
     let ttl = Ttl::try_new(Duration::from_secs(1)).unwrap();
     let start = Instant::from_nanos(5);
     let after = |millis| start.saturating_add(Duration::from_millis(millis));
+
     assert!(is_still_valid(start, after(987), ttl));
     assert!(!is_still_valid(start, after(988), ttl));
 }
@@ -112,7 +116,8 @@ fn a_vote() -> impl Strategy<Value = Vote> {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(4_000))]
 
-    /// A verdict is final whatever the later votes, and when all nodes have voted there is one.
+    /// Later votes never change a decided result, and the result is decided once all nodes have
+    /// voted.
     #[test]
     fn verdicts_are_final(nodes in select(vec![3, 5, 7, 15]), votes in vec(a_vote(), 15)) {
         let mut ballot = Ballot::new(quorum(nodes));
@@ -122,17 +127,18 @@ proptest! {
             let now = ballot.result();
             match last {
                 VoteResult::Undecided => {}
-                // Later answers can only turn a disagreement into an agreement.
+                // Later votes can only turn a disagreement into an agreement.
                 VoteResult::Raise(_) => prop_assert!(matches!(now, VoteResult::Raise(_) | VoteResult::Granted(_))),
                 _ => prop_assert_eq!(now, last),
             }
             last = now;
         }
+
         prop_assert_ne!(last, VoteResult::Undecided);
     }
 
-    /// Attempts reach the nodes in any order, with any proposals. Each gets a majority's number, if it gets one at all.
-    /// Numbers are unique, and larger than those of all attempts that were decided before.
+    /// Attempts reach the nodes in any order and with any proposals. The tokens that majorities
+    /// agree on are unique, and a later attempt gets a larger number than all of them.
     #[test]
     fn tokens_are_unique_and_climb(
         attempts in vec((1..40_u64, vec(0..3_usize, 5), vec(any::<bool>(), 20)), 2..6),
@@ -140,8 +146,9 @@ proptest! {
         let quorum = quorum(5);
         let mut last = [0_u64; 5];
         let mut decided: Vec<u64> = Vec::new();
-        // All attempts are shared holds at the same time, the worst case for uniqueness.
+        // All attempts hold the key at once in shared mode, which is the worst case for uniqueness.
         let mut own: Vec<[Option<u64>; 5]> = vec![[None; 5]; attempts.len()];
+
         for round in 0..3 {
             for (index, (proposed, when, _)) in attempts.iter().enumerate() {
                 for node in 0..5 {
@@ -152,6 +159,8 @@ proptest! {
                 }
             }
         }
+
+        // Each attempt raises its numbers until a majority agrees. Some requests are lost.
         for (index, (_, _, answers)) in attempts.iter().enumerate() {
             let before = decided.clone();
             for step in 0..4 {
@@ -172,7 +181,9 @@ proptest! {
                 }
             }
         }
-        // An attempt after all others gets a larger number, whichever majority it reaches.
+
+        // An attempt that comes after all others gets a larger number, whichever majority it
+        // reaches.
         if let Some(highest) = decided.iter().max() {
             for first in 0..3 {
                 let numbers = (first..first + 3).map(|node| assign(last[node], 1));

@@ -1,4 +1,4 @@
-//! The JSON of stored records.
+//! The JSON encoding of stored records.
 
 use std::time::Duration;
 
@@ -6,16 +6,18 @@ use serde::{Deserialize, de::DeserializeOwned};
 
 use super::{FORMAT, MAX_BYTES, RecordParseError};
 
+/// The one field that is read before the format version is known.
 #[derive(Deserialize)]
 struct Format {
     format: u32,
 }
 
-/// Parses a stored value whose format is known.
+/// Parses a stored value, after checking its size and format version.
 pub(super) fn parse<T: DeserializeOwned>(value: &[u8]) -> Result<T, RecordParseError> {
     if value.len() > MAX_BYTES {
         return Err(RecordParseError::Large(value.len()));
     }
+
     let Format { format } = serde_json::from_slice(value)?;
     if format == FORMAT {
         Ok(serde_json::from_slice(value)?)
@@ -24,12 +26,12 @@ pub(super) fn parse<T: DeserializeOwned>(value: &[u8]) -> Result<T, RecordParseE
     }
 }
 
-/// For fields that are left out if they have their default.
+/// Returns whether a field has its default value, in which case it is not serialized.
 pub(super) fn is_default<T: Default + PartialEq>(value: &T) -> bool {
     *value == T::default()
 }
 
-/// Types with a text form.
+/// Encodes a value as a string, using its `Display` and `FromStr` implementations.
 pub(super) mod text {
     use std::{fmt::Display, str::FromStr};
 
@@ -51,7 +53,7 @@ pub(super) mod text {
     }
 }
 
-/// [`crate::lease::LockMode`] as a truth value.
+/// Encodes a [`crate::lease::LockMode`] as a boolean that is true for shared mode.
 pub(super) mod shared {
     use serde::{Deserialize, Deserializer, Serialize as _, Serializer};
 
@@ -71,7 +73,7 @@ pub(super) mod shared {
     }
 }
 
-/// Durations in whole milliseconds.
+/// Encodes a duration as a whole number of milliseconds.
 pub(super) mod millis {
     use serde::{Deserializer, Serializer};
 

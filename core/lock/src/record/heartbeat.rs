@@ -1,14 +1,18 @@
-//! Heartbeats: the heartbeat of a process, one record for each ttl. Each beat extends all holds that refer to it, so that many
-//! holds are renewed by one write.
+//! Heartbeats, which let a process renew many holds with a single write.
 //!
-//! A process that wants to take such a hold from a silent one first writes that the heartbeat has stopped, comparing the version that it saw
-//! unchanged for the ttl. This succeeds only if no beat came in between, and no later beat can succeed. So neither side needs a
-//! transaction on two records. `core/lock/tests/model_heartbeat.rs` checks all orders of these messages.
+//! A process keeps one heartbeat record for each ttl that it uses. Each write of that record, a
+//! *beat*, extends all holds that refer to it.
 //!
-//! A missing heartbeat record proves nothing about time: it may have been deleted right after a
-//! beat. Whoever misses it writes a [placeholder](HeartbeatTable::placeholder), which must then stay silent
-//! for the ttl like any other heartbeat. The owner's next beat fails, and it moves its holds to a
-//! new heartbeat.
+//! Before another process takes over such a hold, it must observe the heartbeat unchanged for the
+//! ttl, and then mark it as stopped with a compare-and-swap on the version that it observed. That
+//! write succeeds only if there was no beat in between, and no later beat can succeed after it.
+//! Neither side therefore needs a transaction across two records.
+//! `core/lock/tests/model_heartbeat.rs` checks all interleavings of these messages.
+//!
+//! A missing heartbeat record does not prove that any time has passed, because it may have been
+//! deleted right after a beat. A process that finds it missing writes a
+//! [placeholder](HeartbeatTable::placeholder), which must then stay unchanged for the ttl like any
+//! other heartbeat. The owner's next beat fails, and the owner moves its holds to a new heartbeat.
 
 use std::{collections::HashMap, time::Duration};
 
@@ -17,114 +21,120 @@ use serde::{Deserialize, Serialize};
 use super::{FORMAT, RecordCodec, RecordVersion, codec};
 use crate::Instant;
 
-/// The random number of a heartbeat, below 2^53. It is never used again.
+/// The id of a heartbeat: a random number below 2^53 that is never reused.
 pub type HeartbeatId = u64;
 
-/// How long a heartbeat is remembered after its last use.
+/// How long a heartbeat stays in the [`HeartbeatTable`] after its last use.
 const MEMORY: Duration = Duration::from_hours(2);
 
 /// A claim's reference to the heartbeat of its process.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct HeartbeatRef {
-    /// The heartbeat.
+    /// The id of the heartbeat.
     pub id: HeartbeatId,
-    /// How many beats its process had sent when it wrote the claim.
+    /// How many beats the process had sent when it wrote the claim.
     pub beats: u64,
 }
 
-/// The record of a heartbeat.
+/// The stored state of a heartbeat.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct HeartbeatRecord {
     format: u32,
-    /// The number of this beat, from 1. A placeholder has 0.
+    /// The number of this beat, counted from 1. It is 0 in a placeholder.
     beats: u64,
     /// The ttl of the holds that it extends.
     #[serde(rename = "ttlMs", with = "codec::millis")]
     ttl: Duration,
-    /// Whether it never beats again.
+    /// Whether another process has stopped the heartbeat, which is permanent.
     is_stopped: bool,
-    /// When it was written, in milliseconds since 1970. No grant depends on it.
+    /// When the record was written, in milliseconds since the Unix epoch. No grant depends on this.
     pub written_ms: i64,
-    /// Makes two writes differ.
+    /// A random number that makes the contents of every write unique.
     salt: u64,
 }
 
-/// A write of a heartbeat's record.
+/// A conditional write of a heartbeat record, for the backend to send.
 #[derive(Debug)]
 pub struct HeartbeatWrite {
-    /// The heartbeat.
+    /// The id of the heartbeat, which names the record.
     pub id: HeartbeatId,
-    /// The record.
+    /// The new contents of the record.
     pub beat: HeartbeatRecord,
-    /// The version that the server must still have; `None` if it must have none.
+    /// The version that the store must still have, or `None` if the record must not exist.
     pub version: Option<RecordVersion>,
 }
 
-/// A heartbeat as it was last seen.
+/// What this process knows about a heartbeat.
 #[derive(Clone, Copy, Debug)]
 pub enum HeartbeatState {
-    /// Nothing.
+    /// The heartbeat has not been read yet, or it is this process's own and has no acknowledged
+    /// beat yet.
     Unknown,
-    /// It belongs to this process.
+    /// The heartbeat belongs to this process.
     Own {
-        /// Until when its last acknowledged beat extends holds. That stands even if the heartbeat
-        /// was retired since.
+        /// The instant until which the last acknowledged beat extends holds. This remains valid
+        /// even if the heartbeat has since been retired.
         until: Instant,
     },
-    /// It belongs to another process, and may beat again.
+    /// The heartbeat belongs to another process, and may beat again.
     Beating {
-        /// When this process first saw the last beat.
+        /// When this process first saw the latest beat.
         since: Instant,
-        /// How long a beat extends holds.
+        /// How long each beat extends holds.
         ttl: Duration,
     },
-    /// It never beats again.
+    /// The heartbeat has been stopped, and will never beat again.
     Stopped {
         /// The number of its last beat.
         beats: u64,
-        /// How long a beat extended holds.
+        /// How long each beat extended holds.
         ttl: Duration,
-        /// When this process first saw that.
+        /// When this process first saw that it was stopped.
         at: Instant,
     },
 }
 
-/// The heartbeats that a process knows: its own and those of others.
+/// The heartbeats that a process knows about: its own, and those that it has read from other
+/// processes.
 #[derive(Default, Debug)]
 pub struct HeartbeatTable {
     others: HashMap<HeartbeatId, Other>,
     own: Vec<OwnHeartbeat>,
 }
 
+/// The last known record of another process's heartbeat.
 #[derive(Debug)]
 struct Other {
     beat: HeartbeatRecord,
     version: RecordVersion,
-    /// When this process first saw this beat.
+    /// When this process first saw the record with these contents.
     since: Instant,
     looked: Instant,
 }
 
+/// The state of one of this process's heartbeats.
 #[derive(Debug)]
 struct OwnHeartbeat {
     id: HeartbeatId,
     ttl: Duration,
-    /// The numbers of the last beats that were sent and answered.
+    /// The number of the last beat that was sent.
     sent: u64,
+    /// The number of the last beat that the store acknowledged.
     answered: u64,
-    /// `None` before the first answer.
+    /// The record's version in the store, or `None` before the first response.
     version: Option<RecordVersion>,
-    /// When the last beat that was answered was sent.
+    /// When the last acknowledged beat was sent.
     since: Option<Instant>,
-    /// When it was given up. It never beats again, because holds that were lost with it must stay lost.
+    /// When this process gave the heartbeat up. A retired heartbeat never beats again, because
+    /// holds that were lost with it must stay lost.
     retired: Option<Instant>,
 }
 
 impl RecordCodec for HeartbeatRecord {}
 
 impl HeartbeatTable {
-    /// The state of a heartbeat, as it was last seen.
+    /// Returns the last known state of a heartbeat.
     pub fn state(&self, id: HeartbeatId) -> HeartbeatState {
         if let Some(own) = self.own.iter().find(|own| own.id == id) {
             return own
@@ -133,6 +143,7 @@ impl HeartbeatTable {
                     until,
                 });
         }
+
         match self.others.get(&id) {
             None => HeartbeatState::Unknown,
             Some(Other { beat, since, .. }) if beat.is_stopped => HeartbeatState::Stopped {
@@ -147,14 +158,15 @@ impl HeartbeatTable {
         }
     }
 
-    /// When another process's heartbeat last beat, in milliseconds since 1970; `None` if it is
-    /// unknown, stopped or a placeholder.
+    /// Returns the time of another process's last beat, in milliseconds since the Unix epoch.
+    /// Returns `None` if the heartbeat is unknown, stopped or a placeholder.
     pub(super) fn beat_ms(&self, id: HeartbeatId) -> Option<i64> {
         let beat = &self.others.get(&id)?.beat;
         (!beat.is_stopped && beat.beats > 0).then_some(beat.written_ms)
     }
 
-    /// Whether the heartbeat should be read (again).
+    /// Returns whether another process's heartbeat should be read from the store: it is unknown, or
+    /// it is not stopped and was last read more than a third of its ttl ago.
     pub fn is_old(&self, id: HeartbeatId, now: Instant) -> bool {
         let is_own = self.own.iter().any(|own| own.id == id);
         !is_own
@@ -163,7 +175,9 @@ impl HeartbeatTable {
             })
     }
 
-    /// Notes the record of another process's heartbeat as it was at `at`, and how it was read at `now`.
+    /// Stores the record of another process's heartbeat, which was read at `now` and is known to
+    /// have had these contents at `seen_at`. Also evicts the entries that have not been read for a
+    /// long time.
     pub fn saw(
         &mut self,
         id: HeartbeatId,
@@ -174,8 +188,10 @@ impl HeartbeatTable {
     ) {
         let same = self.others.get(&id).filter(|known| known.beat == beat);
         let since = same.map_or(at, |known| known.since);
+
         self.others
             .retain(|_, known| now.saturating_since(known.looked) < MEMORY);
+
         let known = Other {
             beat,
             version,
@@ -185,7 +201,8 @@ impl HeartbeatTable {
         self.others.insert(id, known);
     }
 
-    /// The write that stops the heartbeat of a silent process; `None` if it was never seen.
+    /// Returns the write that stops another process's heartbeat, or `None` if it has never been
+    /// read.
     pub fn stop(&self, id: HeartbeatId, wall: i64, random: u64) -> Option<HeartbeatWrite> {
         let known = self.others.get(&id)?;
         let beat = HeartbeatRecord {
@@ -198,8 +215,9 @@ impl HeartbeatTable {
         Some(HeartbeatWrite { id, beat, version })
     }
 
-    /// The write that replaces a missing heartbeat of holds with this ttl. It succeeds only if the
-    /// record is really missing, which a read from a lagging replica cannot prove.
+    /// Returns the write that replaces a missing heartbeat for holds with this ttl. The write
+    /// succeeds only if the record is really missing, which a read from a lagging replica cannot
+    /// prove.
     pub fn placeholder(id: HeartbeatId, ttl: Duration, wall: i64, random: u64) -> HeartbeatWrite {
         let beat = HeartbeatRecord {
             format: FORMAT,
@@ -216,15 +234,15 @@ impl HeartbeatTable {
         }
     }
 
-    /// The reference to attach to a hold with this ttl; `None` unless a heartbeat of this process
-    /// extends such holds at `now`.
+    /// Returns the reference to attach to a hold with this ttl, or `None` if this process has no
+    /// heartbeat for that ttl that is beating at `now`.
     pub(super) fn anchor(&self, ttl: Duration, now: Instant) -> Option<HeartbeatRef> {
         let own = self.own.iter().find(|own| own.is_of(ttl))?;
         own.is_beating(now).then(|| own.anchor())
     }
 
-    /// The updated reference for a claim that is written again with this ttl; `None` if the
-    /// heartbeat was retired or has another ttl.
+    /// Returns the updated reference for a claim that is being rewritten with this ttl, or `None`
+    /// if its heartbeat was retired or has a different ttl.
     ///
     /// A heartbeat that is merely late keeps its claims. Otherwise a delayed write could detach a
     /// claim while renewals rely on the heartbeat.
@@ -233,19 +251,26 @@ impl HeartbeatTable {
         own.is_of(ttl).then(|| own.anchor())
     }
 
-    /// When the last answered beat for holds with this ttl was sent.
+    /// Returns when the last acknowledged beat for holds with this ttl was sent.
     pub fn last_beat(&self, ttl: Duration) -> Option<Instant> {
         self.own.iter().find(|own| own.is_of(ttl))?.since
     }
 
-    /// The heartbeats of this process that extend holds at `now`, with their ttls.
+    /// Returns the id and ttl of each of this process's heartbeats that extends holds at `now`.
     pub fn beating(&self, now: Instant) -> Vec<(HeartbeatId, Duration)> {
-        let beating = self.own.iter().filter(|own| own.is_beating(now));
-        beating.map(|own| (own.id, own.ttl)).collect()
+        self.own
+            .iter()
+            .filter(|own| own.is_beating(now))
+            .map(|own| (own.id, own.ttl))
+            .collect()
     }
 
-    /// The next beat for holds with this ttl. `None` if the last one was too long ago: the holds that the heartbeat extended may be
-    /// lost, and must be written one by one. The next call begins a new heartbeat.
+    /// Returns the write for the next beat for holds with this ttl, and creates the heartbeat if
+    /// there is none.
+    ///
+    /// If the last beat has already expired, this retires the heartbeat and returns `None`. Its
+    /// holds may have been lost, and must be renewed individually. The next call then creates a new
+    /// heartbeat.
     pub fn beat(
         &mut self,
         ttl: Duration,
@@ -255,7 +280,8 @@ impl HeartbeatTable {
     ) -> Option<HeartbeatWrite> {
         let is_known = |own: &OwnHeartbeat| own.is_of(ttl);
         let index = self.own.iter().position(is_known).unwrap_or_else(|| {
-            // Callers choose their ttls, and may never use one again.
+            // Evict old heartbeats, because callers choose their own ttls and may never use one
+            // again.
             self.own.retain(|own| {
                 own.retired
                     .or(own.since)
@@ -272,12 +298,15 @@ impl HeartbeatTable {
             });
             self.own.len() - 1
         });
+
         let own = &mut self.own[index];
         if own.until().is_some_and(|until| until <= now) {
             self.retire(index, now);
             return None;
         }
-        // Counted before it is sent, because it may arrive before a claim that is written now.
+
+        // Count the beat before it is sent, because it may reach the store before a claim that is
+        // written now.
         own.sent += 1;
         let beat = HeartbeatRecord {
             format: FORMAT,
@@ -294,17 +323,21 @@ impl HeartbeatTable {
         })
     }
 
-    /// Notes that a beat took effect, which was sent at `sent`.
+    /// Records that the store acknowledged a beat that was sent at `sent_at`.
     pub fn beaten(&mut self, write: &HeartbeatWrite, version: RecordVersion, sent: Instant) {
         if let Some(own) = self.own.iter_mut().find(|own| own.id == write.id) {
             own.answered = write.beat.beats;
-            (own.version, own.since) = (Some(version), Some(sent));
+            own.version = Some(version);
+            own.since = Some(sent);
         }
     }
 
-    /// Notes that the server had another record. Answers whether the heartbeat goes on: an earlier beat
-    /// arrived whose answer was lost. Otherwise it was stopped or deleted, or the server has lost a
-    /// beat that it had answered.
+    /// Handles a beat that failed because the store had another version, `found`. Returns whether
+    /// the heartbeat can continue.
+    ///
+    /// It can if the conflict was caused by an earlier beat whose response was lost. Otherwise the
+    /// record was stopped or deleted, or the store has lost an acknowledged beat, and the heartbeat
+    /// is retired.
     pub fn was_refused(
         &mut self,
         write: &HeartbeatWrite,
@@ -314,12 +347,14 @@ impl HeartbeatTable {
         let Some(index) = self.own.iter().position(|own| own.id == write.id) else {
             return false;
         };
+
         let own = &mut self.own[index];
         let alive = found.filter(|(beat, _)| !beat.is_stopped && beat.beats >= own.answered);
         if let Some((_, version)) = alive {
             own.version = Some(version);
             return true;
         }
+
         self.retire(index, now);
         false
     }
@@ -330,7 +365,7 @@ impl HeartbeatTable {
 }
 
 impl OwnHeartbeat {
-    /// Until when its last acknowledged beat extends holds.
+    /// Returns the instant until which the last acknowledged beat extends holds.
     fn until(&self) -> Option<Instant> {
         self.since.map(|since| since.saturating_add(self.ttl))
     }
@@ -346,7 +381,7 @@ impl OwnHeartbeat {
         }
     }
 
-    /// Whether it beats for holds with this ttl.
+    /// Returns whether this is the current heartbeat for holds with this ttl.
     fn is_of(&self, ttl: Duration) -> bool {
         self.ttl == ttl && self.retired.is_none()
     }

@@ -1,13 +1,16 @@
-//! A guess whether the claims in the way of an attempt are dead, for callers that do not wait.
+//! Estimates whether the claims that block an attempt have dead owners. This is a hint for callers
+//! that do not wait.
 //!
-//! It compares wall times, so no grant depends on it: see [`crate::backend::Busy::is_overdue`].
+//! The estimate compares wall times, so no grant depends on it. See
+//! [`crate::backend::BusyInfo::is_overdue`].
 
 use std::time::Duration;
 
 use super::{Claim, LockRecord, UpdateContext};
 use crate::backend::AcquireRequest;
 
-/// Whether each conflicting claim has shown no sign of life for its time and the lock delay.
+/// Returns whether every conflicting claim has been inactive for longer than its lifetime plus the
+/// lock delay.
 pub(super) fn is_overdue(
     record: &LockRecord,
     view: UpdateContext<'_>,
@@ -15,11 +18,14 @@ pub(super) fn is_overdue(
 ) -> bool {
     let conflicts =
         |claim: &&Claim| claim.id != request.hold && !request.mode.is_compatible(claim.mode);
+
     record.claims.iter().filter(conflicts).all(|claim| {
-        // The holder is silent during the rest of its `minHold`, and a try must not wait for that.
+        // A hold that was released within its `minHold` is inactive by design. It must not count as
+        // overdue before that time ends, or a try-lock would wait for it.
         if let Some(until_ms) = claim.rests_until_ms {
             return until_ms <= view.wall;
         }
+
         let beat_ms = claim
             .heartbeat
             .and_then(|anchor| view.heartbeats.beat_ms(anchor.id));

@@ -1,4 +1,6 @@
-//! The decisions on a record: pure functions of the record, the observations of this process, the time and the request.
+//! Applies backend calls to a lock record.
+//!
+//! Each decision is a pure function of the record, the request and an [`UpdateContext`].
 
 use std::{cell::RefCell, time::Duration};
 
@@ -16,66 +18,72 @@ use crate::{
     observation::Observations,
 };
 
-/// The longest lock delay that a policy may have.
+/// The longest lock delay that a policy can configure.
 const MAX_LOCK_DELAY: Duration = Duration::from_mins(10);
-/// How far two readings of a wall clock for one instant may differ, in milliseconds.
+
+/// How much two wall-clock estimates of the same instant may differ.
 const CLOCK_ERROR: i64 = 50;
 
-/// The facts beside the record that a decision depends on.
+/// The inputs of a decision other than the record and the request.
 #[derive(Clone, Copy)]
 pub struct UpdateContext<'a> {
-    /// The boot clock.
+    /// The current instant on the boot clock.
     pub now: Instant,
-    /// The server's wall clock in milliseconds since 1970.
+    /// The server's wall clock, in milliseconds since the Unix epoch.
     pub wall: i64,
     /// Since when this process has seen each claim unchanged.
     pub seen: &'a Observations<HoldId, u64>,
-    /// The heartbeats that this process knows.
+    /// The heartbeats that this process knows about.
     pub heartbeats: &'a HeartbeatTable,
-    /// The highest token of deleted records.
+    /// The highest token of all deleted records.
     pub floor: u64,
-    /// The pause between two writes of places that the server should have, however many wait. Half the time of a place passes
-    /// until it is written again.
+    /// The target interval between writes of queue entries to one record, regardless of the number
+    /// of waiters. An entry is rewritten after half of its ttl, so entries get longer ttls as the
+    /// queue grows.
     pub pace: Duration,
 }
 
-/// A question about a heartbeat that must be answered before a decision counts.
+/// A heartbeat that the backend must read or stop before a decision is valid.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct HeartbeatQuery {
-    /// The heartbeat.
+    /// The id of the heartbeat.
     pub id: HeartbeatId,
     /// The ttl of the holds that refer to it.
     pub ttl: Duration,
-    /// Whether it must be stopped, because it was silent for that ttl. Otherwise it must be read.
+    /// Whether the heartbeat must be stopped, because it has not beaten for that ttl. Otherwise it
+    /// only needs to be read.
     pub must_stop: bool,
 }
 
-/// A record with the changes of one call.
+/// A lock record together with the changes that one backend call makes to it.
 pub struct RecordUpdate<'a> {
-    /// The record as it will be.
+    /// The record with the changes applied.
     pub record: LockRecord,
     view: UpdateContext<'a>,
-    /// Whether it must be written.
+    /// Whether the record has changed and must be written.
     pub is_changed: bool,
-    /// Whether a token was granted.
+    /// Whether the update grants a hold.
     pub is_grant: bool,
-    /// The claims that this process writes.
+    /// The ids of this process's claims that the update writes.
     pub written: Vec<HoldId>,
     needs: RefCell<Vec<HeartbeatQuery>>,
 }
 
-/// The end of a claim if nothing changes.
+/// When a claim expires, unless it is written or extended again.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Life {
+    /// The claim is valid until this instant.
     Until(Instant),
-    /// It expires at this instant. But its heartbeat must be stopped before the key is taken, because it could still beat.
+    /// The claim's time ran out at this instant. However, its heartbeat could still beat, so it
+    /// must be stopped before the key can be taken over.
     Unstopped(Instant),
+    /// The claim expired at this instant.
     Over(Instant),
 }
 
 impl UpdateContext<'_> {
-    /// The wall clock as a token. It is capped at about the year 2100, so that a wrong clock cannot
-    /// use up the tokens.
+    /// Returns the wall clock as a token. It is capped at about the year 2100, so that a wrong
+    /// clock cannot exhaust the tokens.
     fn clock_token(self) -> u64 {
         let clock = u64::try_from(self.wall).unwrap_or(0);
         clock.min(BackendToken::MAX.get() / 2)
@@ -83,7 +91,8 @@ impl UpdateContext<'_> {
 }
 
 impl<'a> RecordUpdate<'a> {
-    /// A draft without changes. `random` makes its revision unique.
+    /// Starts an update of `record`, and assigns the next revision. `random` makes that revision
+    /// unique.
     pub fn new(record: LockRecord, view: UpdateContext<'a>, random: u64) -> Self {
         let mut record = record;
         let before = match record.revision >> 20 {
@@ -91,6 +100,7 @@ impl<'a> RecordUpdate<'a> {
             number => number,
         };
         record.revision = (before + 1) << 20 | random & 0xf_ffff;
+
         Self {
             record,
             view,
@@ -101,16 +111,18 @@ impl<'a> RecordUpdate<'a> {
         }
     }
 
-    /// The questions that the decision left open. If there are any, it must be made again.
+    /// Takes the heartbeat queries that the decision depends on. If there are any, the backend must
+    /// perform them and then repeat the decision.
     pub fn take_queries(&self) -> Vec<HeartbeatQuery> {
         self.needs.take()
     }
 
-    /// [`crate::Backend::acquire`].
+    /// Applies [`crate::Backend::acquire`] to the record.
     ///
     /// # Errors
-    /// [`CapacityError`].
+    /// Fails if the key's tokens are exhausted.
     pub fn acquire(&mut self, request: &AcquireRequest) -> Result<AcquireResponse, CapacityError> {
+        // The attempt may already have the hold, from an earlier request or a handover.
         if let Some(index) = self.held(request.hold) {
             let claim = &mut self.record.claims[index];
             claim.extend(request.ttl);
@@ -118,23 +130,28 @@ impl<'a> RecordUpdate<'a> {
             self.write(index);
             return self.granted(index, None);
         }
+
         if let Some(until) = self.obstacle(request) {
             self.take_place(request);
             self.skip_dead_waiter(request.lock_delay)?;
             return Ok(AcquireResponse::Busy(self.busy(request, until)));
         }
+
         self.remove(|claim| claim.id == request.hold);
         self.tidy(Duration::ZERO);
+
         let previous = BackendToken::try_new(self.record.token).ok();
         self.record.token = self.next_token()?;
         let mut claim = Claim::new(request, self.view.wall);
         claim.token = self.record.token;
-        // Holders come first.
+        // Holds are listed before queue entries.
         self.record.claims.insert(0, claim);
         self.write(0);
+
         self.granted(0, previous)
     }
 
+    /// Builds the response for the hold at `index`, and marks the update as a grant.
     fn granted(
         &mut self,
         index: usize,
@@ -152,6 +169,7 @@ impl<'a> RecordUpdate<'a> {
         Ok(AcquireResponse::Granted(granted))
     }
 
+    /// Builds the response for an attempt that is blocked until `until`.
     fn busy(&self, request: &AcquireRequest, until: Instant) -> BusyInfo {
         let mut holders = self.record.claims.iter().filter(|claim| claim.is_held());
         let holder = holders.find(|claim| self.is_alive(claim));
@@ -163,31 +181,47 @@ impl<'a> RecordUpdate<'a> {
         }
     }
 
-    /// When the last obstacle to the attempt ends if nothing changes; `None` if there is none.
+    /// Returns until when the attempt is blocked, or `None` if it can be granted now. Conflicting
+    /// holds are checked first, then lock delays, and then older queue entries.
     fn obstacle(&self, request: &AcquireRequest) -> Option<Instant> {
         let conflicts = |claim: &&Claim| !request.mode.is_compatible(claim.mode);
-        let claims = self.record.claims.iter();
-        let holders = claims.filter(|claim| claim.is_held() && claim.id != request.hold);
-        let holder = holders.clone().filter(conflicts);
-        let holder = holder.filter_map(|claim| self.blocks_until(claim)).max();
-        let quiet = || {
-            let lost = holders.filter(|claim| claim.rests_until_ms.is_none());
-            let lost = lost.filter_map(|claim| match self.life(claim) {
-                Life::Over(end) => Some(end.saturating_add(request.lock_delay)),
-                Life::Until(_) | Life::Unstopped(_) => None,
-            });
-            lost.filter(|end| *end > self.view.now).max()
+        let holders = self
+            .record
+            .claims
+            .iter()
+            .filter(|claim| claim.is_held() && claim.id != request.hold);
+        let holds_end = holders
+            .clone()
+            .filter(conflicts)
+            .filter_map(|claim| self.blocks_until(claim))
+            .max();
+
+        // A lock delay follows an expired hold, but not a released one that only completes its
+        // `minHold`.
+        let lock_delay_end = || {
+            holders
+                .filter(|claim| claim.rests_until_ms.is_none())
+                .filter_map(|claim| match self.life(claim) {
+                    Life::Over(end) => Some(end.saturating_add(request.lock_delay)),
+                    Life::Until(_) | Life::Unstopped(_) => None,
+                })
+                .filter(|end| *end > self.view.now)
+                .max()
         };
-        // Without an order, new shared holders would keep an exclusive waiter from the key for ever.
+
+        // Shared requests always respect the queue. Otherwise a stream of new shared holders could
+        // starve an exclusive waiter.
         let is_ordered = request.order == QueueOrder::Fifo || request.mode == LockMode::Shared;
-        let place = || {
+        let queue_end = || {
             let mut ahead = self.ahead(request).filter(|_| is_ordered);
             self.blocks_until(ahead.find(conflicts)?)
         };
-        holder.or_else(quiet).or_else(place)
+
+        holds_end.or_else(lock_delay_end).or_else(queue_end)
     }
 
-    /// The living places before the one that the attempt has or would take, oldest first.
+    /// Returns the unexpired queue entries ahead of the attempt, oldest first. An attempt that does
+    /// not queue is behind all of them.
     fn ahead(&self, request: &AcquireRequest) -> impl Iterator<Item = &Claim> {
         let own = self.arrival(request).map(|since| (since, request.hold));
         let places = self.record.claims.iter().filter(|claim| !claim.is_held());
@@ -196,42 +230,54 @@ impl<'a> RecordUpdate<'a> {
         })
     }
 
-    /// When the caller of the attempt arrived; `None` if it does not wait. A place may become older, not younger.
+    /// Returns the wall time at which the attempt's caller arrived, or `None` if the attempt does
+    /// not queue. An existing queue entry can be backdated further, but never moved to a later
+    /// time.
     fn arrival(&self, request: &AcquireRequest) -> Option<i64> {
         let age = i64::try_from(request.queue_entry?.age.as_millis()).unwrap_or(i64::MAX);
         let asked = self.view.wall.saturating_sub(age);
-        let place = self.record.claim(request.hold);
-        let place = place.filter(|claim| !claim.is_held());
+        let place = self
+            .record
+            .claim(request.hold)
+            .filter(|claim| !claim.is_held());
         Some(place.map_or(asked, |place| place.since_ms.min(asked)))
     }
 
-    /// Writes the place of the attempt, or removes it if the attempt does not wait. A place that was written a short while ago is
-    /// left as it is.
+    /// Creates or refreshes the attempt's queue entry, or removes it if the attempt does not queue.
+    /// An entry that was written recently is left unchanged, which saves a write.
     fn take_place(&mut self, request: &AcquireRequest) {
         let Some(since_ms) = self.arrival(request) else {
             self.remove(|claim| claim.id == request.hold && !claim.is_held());
             return;
         };
+
+        // The longer the queue, the longer each entry lasts, which limits the rate of writes.
         let mut place = Claim::new(request, since_ms);
         let places = self.record.claims.iter().filter(|claim| !claim.is_held());
         let others = u32::try_from(places.clone().count()).unwrap_or(u32::MAX);
         place.keep = place.keep.max(self.view.pace * 2 * others);
+
         let mut places = places.filter(|other| other.id == place.id && other.mode == place.mode);
         let is_fresh = |old: &Claim| {
             let left = self.left(old);
-            // The age is counted on the boot clock, whose rate may differ by 1 %.
+            // The age is measured on the boot clock, whose rate may differ from the wall clock's by
+            // 1 %.
             let error = CLOCK_ERROR + (self.view.wall - since_ms) / 100;
-            // The next request arrives after a third of the time.
+            // The next request arrives after a third of the ttl, so an entry with half of its ttl
+            // left survives until then.
             left > old.keep.min(place.keep) / 2 && old.since_ms <= since_ms + error
         };
         if places.next().is_some_and(is_fresh) {
             return;
         }
+
         self.remove(|claim| claim.id == request.hold);
-        // Otherwise the places of dead sidecars would fill the record of a key that is held for long.
+        // Drop expired queue entries. Otherwise the entries of dead sidecars would fill the record
+        // of a key that is held for a long time.
         let mut claims = std::mem::take(&mut self.record.claims);
         claims.retain(|claim| claim.is_held() || self.is_alive(claim));
         self.record.claims = claims;
+
         let order = (place.since_ms, place.id);
         let is_before = |other: &Claim| other.is_held() || (other.since_ms, other.id) < order;
         let index = self.record.claims.partition_point(is_before);
@@ -239,11 +285,11 @@ impl<'a> RecordUpdate<'a> {
         self.write(index);
     }
 
-    /// [`crate::Backend::renew`]. From now on the hold refers to the heartbeat of this process, if
-    /// that is beating.
+    /// Applies [`crate::Backend::renew`] to the record. This also attaches the hold to this
+    /// process's heartbeat, if that is beating.
     ///
     /// # Errors
-    /// [`CapacityError::Tokens`].
+    /// Fails if a new token is needed and the key's tokens are exhausted.
     pub fn renew(&mut self, request: &RenewRequest) -> Result<RenewResponse, CapacityError> {
         let Some(index) = self.held(request.hold) else {
             return Ok(RenewResponse::NotOwner);
@@ -259,10 +305,11 @@ impl<'a> RecordUpdate<'a> {
         if request.needs_new_token {
             self.record.token = self.next_token()?;
         }
-        let (token, claim) = (self.record.token, &mut self.record.claims[index]);
-        let token = request.needs_new_token.then_some(token);
+        let new_token = request.needs_new_token.then_some(self.record.token);
+
+        let claim = &mut self.record.claims[index];
         claim.extend(request.ttl);
-        claim.token = token.unwrap_or(claim.token);
+        claim.token = new_token.unwrap_or(claim.token);
         claim.owner = request.owner.clone();
         self.write(index);
 
@@ -270,14 +317,16 @@ impl<'a> RecordUpdate<'a> {
         if claim.heartbeat.is_none() {
             claim.heartbeat = self.view.heartbeats.anchor(claim.ttl, self.view.now);
         }
+
         Ok(RenewResponse::Extended {
             wanted: self.wanted(request.mode).map(|(_, wanted)| wanted),
-            token: token.and_then(|token| BackendToken::try_new(token).ok()),
+            token: new_token.and_then(|token| BackendToken::try_new(token).ok()),
             valid_for: None,
         })
     }
 
-    /// Removes a hold. Answers whether it was held. An expired one stays, so that others see that it was lost.
+    /// Removes a hold, and returns whether it was still held. An expired hold stays in the record,
+    /// so that others can see that it was lost.
     pub fn release(&mut self, id: HoldId) -> bool {
         let held = self.held(id);
         if let Some(index) = held {
@@ -287,20 +336,27 @@ impl<'a> RecordUpdate<'a> {
         held.is_some()
     }
 
-    /// Releases a hold, but keeps the key closed for `rest`. Answers whether it was held.
+    /// Releases a hold, but keeps the key closed for `remaining`. Returns whether it was still
+    /// held.
     pub fn release_with_min_hold(&mut self, id: HoldId, rest: Duration) -> bool {
         let Some(index) = self.held(id) else {
             return false;
         };
-        let (until, revision) = (self.after(rest), self.record.revision);
+
+        let until = self.after(rest);
         let claim = &mut self.record.claims[index];
-        (claim.rests_until_ms, claim.ttl, claim.revision) = (Some(until), rest, revision);
-        (claim.heartbeat, claim.is_given, claim.may_idle) = (None, false, false);
+        claim.rests_until_ms = Some(until);
+        claim.ttl = rest;
+        claim.revision = self.record.revision;
+        claim.heartbeat = None;
+        claim.is_given = false;
+        claim.may_idle = false;
+
         self.is_changed = true;
         true
     }
 
-    /// [`crate::Backend::mark`].
+    /// Applies [`crate::Backend::mark`] to the record.
     pub fn mark(&mut self, new: Option<NewMark>) -> Option<Mark> {
         if let Some(new) = new.filter(|new| self.held(new.hold).is_some()) {
             self.record.done = Some(StoredMark {
@@ -310,44 +366,56 @@ impl<'a> RecordUpdate<'a> {
             });
             self.is_changed = true;
         }
-        let done = self.record.done;
-        let done = done.filter(|_| self.record.is_marked(self.view.wall))?;
+
+        let done = self
+            .record
+            .done
+            .filter(|_| self.record.is_marked(self.view.wall))?;
         Some(Mark {
             token: FencingToken::try_new(done.token).ok()?,
             age: self.age(done.since_ms),
         })
     }
 
-    /// Gives a free key to the first place of the queue, so that its sidecar need not ask. It must be an exclusive one: a
-    /// shared hold serves several leases, and its sidecar must know that the token was made after they were asked for.
+    /// Hands a free key over to the first queue entry, which saves its sidecar another acquire.
+    ///
+    /// This applies only to an exclusive entry. A shared hold serves several leases at once, and
+    /// its sidecar must know that the token was assigned after they were requested.
     ///
     /// # Errors
-    /// [`CapacityError::Tokens`].
+    /// Fails if the key's tokens are exhausted.
     pub fn hand_over(&mut self) -> Result<(), CapacityError> {
         let claims = &self.record.claims;
-        // A lost holder may have a lock delay, which only the waiter knows.
+        // Even an expired hold prevents a handover, because a lock delay may apply, and only the
+        // waiter knows its length.
         if claims.iter().any(Claim::is_held) {
             return Ok(());
         }
+
         let first = claims.iter().position(|claim| self.is_alive(claim));
         let Some(first) = first.filter(|first| claims[*first].mode == LockMode::Exclusive) else {
             return Ok(());
         };
+
         let token = self.next_token()?;
         let mut claim = self.record.claims.remove(first);
-        // Its owner counts the time from its last request, which was answered before this write.
+        // The new holder counts its ttl from its last request, which was processed before this
+        // write.
         claim.token = token;
         claim.since_ms = self.view.wall;
         claim.revision = self.record.revision;
         claim.is_given = true;
         self.record.claims.insert(0, claim);
+
         self.record.token = token;
-        (self.is_changed, self.is_grant) = (true, true);
+        self.is_changed = true;
+        self.is_grant = true;
         Ok(())
     }
 
-    /// Passes on a key that was given to a dead waiter. If the next one is dead too, it then delays the others for a ttl at most,
-    /// and not for the whole time of its place.
+    /// If the key was handed over to a waiter that turned out to be dead, hands it over to the next
+    /// one. Should that one be dead too, it then delays the others by at most one ttl, instead of
+    /// the full lifetime of its queue entry.
     fn skip_dead_waiter(&mut self, lock_delay: Duration) -> Result<(), CapacityError> {
         let first = self.record.claims.first();
         if first.is_some_and(|claim| claim.is_given && self.has_expired(claim, lock_delay)) {
@@ -357,18 +425,20 @@ impl<'a> RecordUpdate<'a> {
         Ok(())
     }
 
-    /// Whether a claim expired at least this long ago.
+    /// Returns whether a claim expired at least `ago` before now.
     fn has_expired(&self, claim: &Claim, ago: Duration) -> bool {
         matches!(self.life(claim), Life::Over(end) if end.saturating_add(ago) <= self.view.now)
     }
 
-    /// Removes whatever an attempt has. It changes the record in any case, so that calls in flight find another version.
+    /// Removes the attempt's claim, if it has one. The record is written in any case, so that the
+    /// attempt's writes that are still in flight fail their version check.
     pub fn abandon(&mut self, id: HoldId) {
         self.remove(|claim| claim.id == id);
         self.is_changed = true;
     }
 
-    /// Removes the expired claims, also those of processes whose heartbeat is silent.
+    /// Removes the claims that expired so long ago that no lock delay can still apply. Also queues
+    /// a query to stop each heartbeat that keeps an otherwise expired claim alive.
     pub fn remove_expired(&mut self) {
         for claim in &self.record.claims {
             self.blocks_until(claim);
@@ -376,7 +446,7 @@ impl<'a> RecordUpdate<'a> {
         self.tidy(MAX_LOCK_DELAY);
     }
 
-    /// Removes the claims that expired at least this long ago.
+    /// Removes the claims that expired at least `ago` before now.
     fn tidy(&mut self, ago: Duration) {
         let mut claims = std::mem::take(&mut self.record.claims);
         let before = claims.len();
@@ -385,10 +455,12 @@ impl<'a> RecordUpdate<'a> {
         self.record.claims = claims;
     }
 
-    /// [`crate::Backend::inspect`].
+    /// Returns the response to [`crate::Backend::inspect`].
     pub fn inspect(&self) -> KeyInspection {
-        let claims = self.record.claims.iter();
-        let (holders, waiters): (Vec<_>, Vec<_>) = claims
+        let (holders, waiters): (Vec<_>, Vec<_>) = self
+            .record
+            .claims
+            .iter()
             .filter(|claim| self.is_alive(claim))
             .partition(|claim| claim.is_held());
         KeyInspection {
@@ -397,7 +469,7 @@ impl<'a> RecordUpdate<'a> {
         }
     }
 
-    /// The oldest waiter that a hold in this mode blocks.
+    /// Returns the oldest waiter that a hold in this mode blocks.
     pub fn wanted(&self, mode: LockMode) -> Option<(HoldId, RemoteWaiter)> {
         let places = self.record.claims.iter().filter(|claim| !claim.is_held());
         let mut blocked = places.filter(|place| !place.mode.is_compatible(mode));
@@ -409,7 +481,7 @@ impl<'a> RecordUpdate<'a> {
         Some((place.id, wanted))
     }
 
-    /// Whether an attempt that waits would get the key now.
+    /// Returns whether the request would be granted now.
     pub fn can_acquire(&self, request: &AcquireRequest) -> bool {
         self.obstacle(request).is_none()
     }
@@ -431,28 +503,32 @@ impl<'a> RecordUpdate<'a> {
         self.is_changed |= self.record.claims.len() < before;
     }
 
-    /// Notes that this process writes its claim.
+    /// Records that this process is writing its claim at `index`, which restarts the claim's
+    /// lifetime.
     fn write(&mut self, index: usize) {
         let claim = &mut self.record.claims[index];
         claim.revision = self.record.revision;
         claim.is_given = false;
-        // Only beats that are sent from now on show that it expired.
+        // Update the beat count: only a beat that is sent after this write can prove that the claim
+        // has expired.
         claim.heartbeat = claim
             .heartbeat
             .and_then(|anchor| self.view.heartbeats.again(anchor, claim.ttl));
+
         self.written.push(claim.id);
         self.is_changed = true;
     }
 
-    /// The index of a hold, unless it expired or was released.
+    /// Returns the index of the attempt's hold, unless it has expired or was released.
     fn held(&self, id: HoldId) -> Option<usize> {
         let is_held = |claim: &Claim| claim.is_held() && claim.rests_until_ms.is_none();
         let is_it = |claim: &Claim| claim.id == id && is_held(claim) && self.is_alive(claim);
         self.record.claims.iter().position(is_it)
     }
 
-    /// Larger than the last one, whatever the clock says. It is not below the clock, so that
-    /// tokens also increase after the server was restored from an older state.
+    /// Returns a token that is larger than the last one, regardless of the clock. It is also at
+    /// least the wall clock, so that tokens keep increasing after the server was restored from a
+    /// backup.
     fn next_token(&self) -> Result<u64, CapacityError> {
         let last = self.record.token.max(self.view.floor);
         let next = (last + 1).max(self.view.clock_token());
@@ -467,7 +543,7 @@ impl<'a> RecordUpdate<'a> {
         Duration::from_millis(u64::try_from(age).unwrap_or(0))
     }
 
-    /// The wall clock after this time.
+    /// Returns the wall time that is `duration` from now.
     fn after(&self, time: Duration) -> i64 {
         let millis = i64::try_from(time.as_millis()).unwrap_or(i64::MAX);
         self.view.wall.saturating_add(millis)
@@ -484,7 +560,8 @@ impl<'a> RecordUpdate<'a> {
         matches!(self.life(claim), Life::Until(_))
     }
 
-    /// When a claim that is in the way ends. Its heartbeat must be stopped if only that keeps it in the way.
+    /// Returns until when a conflicting claim blocks others, or `None` if it has expired. If only
+    /// its unstopped heartbeat keeps it from expiring, this queues a query to stop that heartbeat.
     fn blocks_until(&self, claim: &Claim) -> Option<Instant> {
         match self.life(claim) {
             Life::Until(end) => Some(end),
@@ -496,6 +573,8 @@ impl<'a> RecordUpdate<'a> {
         }
     }
 
+    /// Determines when a claim expires. This queues a query to read its heartbeat if that is
+    /// unknown or outdated.
     fn life(&self, claim: &Claim) -> Life {
         let UpdateContext {
             now, heartbeats, ..
@@ -510,20 +589,26 @@ impl<'a> RecordUpdate<'a> {
                 Life::Over(end)
             }
         };
+
+        // A released hold lasts until its `minHold` ends. Convert that wall time, which may be in
+        // the past, to the boot clock.
         if let Some(until) = claim.rests_until_ms {
             let left = u64::try_from(until.saturating_sub(self.view.wall)).unwrap_or(0);
             let end = now.saturating_add(Duration::from_millis(left));
             return by(own.min(end.saturating_sub(self.age(until))));
         }
+
         let Some(anchor) = claim.heartbeat else {
             return by(own);
         };
         if heartbeats.is_old(anchor.id, now) {
             self.need(claim, false);
         }
+
         match heartbeats.state(anchor.id) {
             HeartbeatState::Unknown => Life::Until(own.max(now.saturating_add(claim.lifetime()))),
-            // The claim was written before a beat that expired, so it expired too.
+            // The last beat was sent after the claim was written. That beat has expired, so the
+            // claim has expired too.
             HeartbeatState::Stopped { beats, ttl, at }
                 if beats > anchor.beats && ttl >= claim.lifetime() =>
             {
@@ -540,7 +625,7 @@ impl<'a> RecordUpdate<'a> {
         }
     }
 
-    /// Records that the heartbeat of a claim must be read, or stopped.
+    /// Queues a query to read or stop the heartbeat of a claim.
     fn need(&self, claim: &Claim, must_stop: bool) {
         let Some(anchor) = claim.heartbeat else {
             return;

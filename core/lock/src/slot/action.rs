@@ -1,4 +1,4 @@
-//! The actions that a slot asks its driver for.
+//! The actions that a slot returns to its driver.
 
 use std::{sync::Arc, time::Duration};
 
@@ -9,123 +9,129 @@ use crate::{
     time::Deadline,
 };
 
-/// An action for the driver of a slot. Actions are carried out in the order in which they are appended.
+/// An action for the driver of a slot. The driver must execute actions in the order in which they
+/// were appended.
 #[derive(Debug)]
 pub enum SlotAction {
-    /// Call the backend and pass the [`super::CallAnswer`] to the slot. At most one call of a slot is in flight.
+    /// Call the backend, and pass the result back in [`super::SlotEvent::CallFinished`]. A slot has
+    /// at most one call in flight.
     Call {
-        /// The id to answer with.
+        /// The id to pass back with the result.
         id: CallId,
-        /// The call.
+        /// The backend method to call, with its request.
         call: BackendCall,
-        /// The time after which its outcome is [`BackendError::timeout`].
+        /// How long to wait for the response before reporting [`BackendError::timeout`].
         timeout: Duration,
     },
-    /// A waiter gets a lease. The registry answers the caller, or releases the lease if the caller has disconnected.
+    /// A waiter was granted a lease. The driver responds to the caller, or releases the lease if
+    /// the caller has disconnected.
     Grant {
-        /// The waiter.
+        /// The waiter, which has left the queue.
         waiter: WaiterId,
-        /// Its lease.
+        /// The new lease.
         grant: LeaseGrant,
     },
-    /// A waiter gets no lease and leaves the queue.
+    /// A waiter was removed from the queue without a lease.
     Refuse {
-        /// The waiter.
+        /// The waiter to respond to.
         waiter: WaiterId,
-        /// The reason.
+        /// Why it was refused.
         refusal: AcquireRefusal,
     },
-    /// Answers an [`super::Event::Renew`].
+    /// The response to a [`super::SlotEvent::Renew`].
     RenewFinished {
-        /// The id of the renewal.
+        /// The id from the renewal request.
         id: RenewId,
-        /// The new deadline, or the reason for the refusal.
+        /// The lease's new deadline, or the reason why it was not renewed.
         result: Result<Deadline, RenewRefusal>,
     },
-    /// A lease changed, which its streams report.
+    /// The state of a lease changed. The driver reports this on the lease's streams.
     LeaseChanged {
-        /// The lease.
+        /// The affected lease.
         lease: LeaseRef,
-        /// The change.
+        /// What happened to it.
         change: LeaseChange,
     },
-    /// The backend has answered whether a released lease was held until then. Its caller asked for that.
+    /// The response to a [`super::SlotEvent::Release`] that had `confirm` set.
     Confirmed {
-        /// The lease.
+        /// The released lease.
         lease: LeaseRef,
-        /// Its answer. Another follows only after [`ReleaseConfirmation::Unknown`].
+        /// Whether the backend still had the hold. The result is final unless it is
+        /// [`ReleaseConfirmation::Unknown`].
         result: ReleaseConfirmation,
     },
-    /// A hold that was kept without a lease is needed. The driver counts that in a [`super::RetentionStats`].
+    /// A retained hold is needed again, locally or by another sidecar. The driver records this in
+    /// its [`super::RetentionStats`].
     RetentionEnded {
-        /// True if it serves another lease, false if it is wanted elsewhere.
+        /// `true` if the hold serves another local lease, `false` if another sidecar wants the key.
         is_reused: bool,
     },
 }
 
-/// The backend's answer about a released lease.
+/// Whether the backend still had the hold when a lease was released.
 #[derive(Clone, Debug)]
 pub enum ReleaseConfirmation {
-    /// The hold was there until the release, and is released or serves other leases.
+    /// The hold existed until the release. It has now been released too, or serves other leases.
     Released,
-    /// The hold was gone before, or it expired before the backend answered.
+    /// The hold was already gone, or expired before the backend responded.
     Lost(LossReason),
-    /// The backend did not answer. It is asked again until the hold expires.
+    /// The call to the backend failed. The slot retries until the hold expires.
     Unknown(Arc<BackendError>),
 }
 
-/// A backend call.
+/// A backend method to call, with its request.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum BackendCall {
-    /// [`crate::Backend::acquire`].
+    /// Calls [`crate::Backend::acquire`].
     Acquire(AcquireRequest),
-    /// [`crate::Backend::renew`].
+    /// Calls [`crate::Backend::renew`].
     Renew(RenewRequest),
-    /// [`crate::Backend::release`].
+    /// Calls [`crate::Backend::release`].
     Release(ReleaseRequest),
-    /// [`crate::Backend::abandon`].
+    /// Calls [`crate::Backend::abandon`].
     Abandon(AbandonRequest),
 }
 
-/// Why a waiter got no lease.
+/// The reason why a waiter was not granted a lease.
 #[derive(Clone, Debug)]
 pub enum AcquireRefusal {
-    /// The key is held, and the time to wait has passed.
+    /// The key was still unavailable when the waiter timed out.
     Held {
         /// The holder, if known.
         holder: Option<Holder>,
-        /// When to ask again, if known.
+        /// How long to wait before retrying, if known.
         retry_in: Option<Duration>,
-        /// As [`crate::backend::Busy::is_overdue`].
+        /// See [`crate::backend::BusyInfo::is_overdue`].
         is_overdue: bool,
     },
-    /// The backend failed. With [`crate::backend::Outcome::Unknown`] the slot makes sure that no hold is left behind.
+    /// The backend call failed. If its outcome is [`crate::backend::CallOutcome::Unknown`], the
+    /// slot ensures that no hold is left behind.
     Backend(Arc<BackendError>),
     /// The slot is draining.
     Draining(LossReason),
 }
 
-/// Why a lease was not renewed.
+/// The reason why a lease was not renewed.
 #[derive(Clone, Debug)]
 pub enum RenewRefusal {
-    /// It is lost.
+    /// The lease has been lost.
     Lost(LossReason),
     /// The slot does not have the lease: it was released, or never existed.
     Unknown,
-    /// The backend failed. The lease remains valid until its deadline.
+    /// The backend call failed. The lease remains valid until its deadline.
     Backend(Arc<BackendError>),
 }
 
-/// A change of a lease.
+/// A change in the state of a lease.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum LeaseChange {
-    /// It was extended, and the backend has confirmed it.
+    /// The lease was extended, and the hold at the backend covers the new deadline.
     Renewed {
         /// The new deadline.
         deadline: Deadline,
     },
-    /// The backend is silent or failing.
+    /// A renewal failed or the backend session ended. The lease remains valid until its deadline.
     Uncertain,
-    /// It is lost. This is the last change of a lease that was not released.
+    /// The lease is lost. No further changes follow.
     Lost(LossReason),
 }

@@ -1,4 +1,4 @@
-//! The calls to the backend, and the processing of their answers.
+//! Starts backend calls and handles their responses.
 
 use std::{sync::Arc, time::Duration};
 
@@ -20,7 +20,8 @@ use crate::{
 };
 
 impl Slot {
-    /// Starts a call at `now`, which is the instant that a granted deadline counts from.
+    /// Starts a backend call, with a timeout of at most half of `ttl`. If the call acquires or
+    /// renews a hold, the deadline counts from `now`.
     pub(super) fn start(
         &mut self,
         now: Instant,
@@ -28,15 +29,21 @@ impl Slot {
         ttl: Ttl,
         actions: &mut Vec<SlotAction>,
     ) {
-        debug_assert!(self.call.is_none(), "one call at a time");
+        debug_assert!(self.call.is_none(), "at most one call may be in flight");
+
         self.calls_made += 1;
         let id = CallId(self.calls_made);
         self.call = Some((id, now));
+
         let timeout = self.terms.call_timeout.min(ttl.as_duration() / 2);
         actions.push(SlotAction::Call { id, call, timeout });
     }
 
-    /// Creates an attempt for the first waiter.
+    /// Creates an attempt for the first waiter, along with its first request. Returns `None` if
+    /// there is no waiter or the slot is draining.
+    ///
+    /// `is_yielding` means that the slot is releasing its hold for a remote waiter, which the new
+    /// attempt must not overtake.
     pub(super) fn next_attempt(
         &mut self,
         now: Instant,
@@ -45,6 +52,7 @@ impl Slot {
         if self.draining.is_some() {
             return None;
         }
+
         let id = self.ids.next_id();
         let first = self.queue.front()?;
         let placed = self.placed_waiter(now)?;
@@ -71,12 +79,15 @@ impl Slot {
             has_unanswered_acquire: false,
             rests_until: Instant::default(),
         };
+
         let request = self.request(now, &attempt);
         Some((attempt, request))
     }
 
+    /// Builds an acquire request for the attempt, and records that it is sent at `now`.
     fn request(&mut self, now: Instant, attempt: &AttemptState) -> AcquireRequest {
         self.asked_at = now;
+
         let place = QueueEntry {
             age: now.saturating_since(attempt.arrived),
             ttl: attempt.keep,
@@ -95,6 +106,7 @@ impl Slot {
         }
     }
 
+    /// Starts a new attempt for the first waiter.
     pub(super) fn ask_first(&mut self, now: Instant, actions: &mut Vec<SlotAction>) {
         if let Some((attempt, request)) = self.next_attempt(now, false) {
             let ttl = attempt.ttl;
@@ -105,7 +117,7 @@ impl Slot {
         }
     }
 
-    /// Repeats the acquire under the same id, for the waiter that is first now.
+    /// Repeats an attempt's acquire with the same id, on behalf of whichever waiter is now first.
     pub(super) fn ask_again(
         &mut self,
         now: Instant,
@@ -118,21 +130,26 @@ impl Slot {
             attempt.owner = first.owner.clone();
             attempt.ttl = attempt.ttl.max(first.ttl);
         }
+
         attempt.called = now;
         attempt.request = attempt.request.wrapping_add(1);
         if !attempt.has_unanswered_acquire {
             attempt.first_called = now;
         }
-        let (request, ttl) = (self.request(now, &attempt), attempt.ttl);
+
+        let request = self.request(now, &attempt);
+        let ttl = attempt.ttl;
         self.phase = Phase::Asking(attempt);
         self.turn = false;
         self.start(now, BackendCall::Acquire(request), ttl, actions);
     }
 
+    /// Sends an abandon call for the attempt that is being abandoned.
     pub(super) fn ask_abandon(&mut self, now: Instant, actions: &mut Vec<SlotAction>) {
         let Phase::Abandoning { attempt, .. } = &self.phase else {
             return;
         };
+
         let request = AbandonRequest {
             key: self.key.clone(),
             hold: attempt.id,
@@ -143,8 +160,10 @@ impl Slot {
         self.start(now, BackendCall::Abandon(request), ttl, actions);
     }
 
-    /// Processes the answer of a call. If the call tried to acquire the key, returns when it began, because its answer
-    /// decides about the waiters that arrived before.
+    /// Handles the response to a backend call, and moves to the next phase.
+    ///
+    /// If the call included an acquire, returns its start time, because the response applies only
+    /// to the waiters that had arrived by then.
     pub(super) fn answered(
         &mut self,
         now: Instant,
@@ -160,8 +179,9 @@ impl Slot {
             }
             CallResponse::Renew(_) | CallResponse::Abandon(_) => false,
         };
+
+        // Take the phase, so that the handlers can consume it.
         let phase = std::mem::replace(&mut self.phase, Phase::Free { retry_at: None });
-        // An answer that the phase no longer expects changes nothing: the hold ended while the call was in flight.
         self.phase = match (phase, answer) {
             (Phase::Asking(attempt), CallResponse::Acquire(result)) => {
                 self.acquired(now, attempt, result)
@@ -178,26 +198,29 @@ impl Slot {
                     until,
                     ask_at: _,
                     failures,
-                    then,
+                    then: next,
                 },
                 CallResponse::Abandon(result),
             ) => match result {
                 Ok(AbandonResponse::Settled) => {
                     self.last_error = None;
-                    Self::go_on(now, then)
+                    Self::go_on(now, next)
                 }
                 unsettled => {
                     if let Err(error) = unsettled {
                         self.last_error = Some(Arc::new(error));
                     }
-                    self.abandon_again(now, attempt, until, failures, then)
+                    self.abandon_again(now, attempt, until, failures, next)
                 }
             },
+            // The hold ended while the call was in flight, so the response no longer matters.
             (phase, _) => phase,
         };
+
         has_asked.then_some(called)
     }
 
+    /// Returns the phase that repeats an abandon call after a backoff.
     fn abandon_again(
         &mut self,
         now: Instant,
@@ -217,7 +240,8 @@ impl Slot {
         }
     }
 
-    /// The phase after an abandonment.
+    /// Returns the phase that follows a release or an abandonment. If there is a next attempt, its
+    /// acquire is due immediately.
     pub(super) fn go_on(now: Instant, then: Option<AttemptState>) -> Phase {
         match then {
             Some(attempt) => Phase::Waiting {
@@ -229,6 +253,7 @@ impl Slot {
         }
     }
 
+    /// Handles the result of an acquire, and returns the next phase.
     pub(super) fn acquired(
         &mut self,
         now: Instant,
@@ -239,17 +264,22 @@ impl Slot {
             Ok(AcquireResponse::Granted(granted)) => {
                 self.last_error = None;
                 self.last_busy = None;
-                let mut hold = Hold::new(now, attempt, granted);
-                // A larger token was that of another sidecar, which would probably have to ask for a kept hold.
-                hold.attempt.may_idle &= granted.previous <= self.last_token;
                 self.failures = 0;
+
+                let mut hold = Hold::new(now, attempt, granted);
+                // If the previous token is newer than this slot's last one, another sidecar held
+                // the key in between. It will probably want the key again, so do not retain the
+                // hold.
+                hold.attempt.may_idle &= granted.previous <= self.last_token;
+
                 if hold.deadline.has_passed(now) {
-                    // The answer arrived after the deadline, so the hold must not be used.
+                    // The response arrived too late for the hold to be used.
                     return hold.attempt.abandoned(now, None);
                 }
                 if self.is_session_lost(&hold) {
                     hold.doubt(now);
                 }
+
                 self.note_wanted(now, &hold.attempt, granted);
                 Phase::Holding(hold)
             }
@@ -261,43 +291,54 @@ impl Slot {
         }
     }
 
+    /// Returns whether the hold was granted in a backend session that has since ended.
     fn is_session_lost(&self, hold: &Hold) -> bool {
         let lost = self.lost_session;
         lost.is_some_and(|lost| hold.session != 0 && hold.session <= lost)
     }
 
+    /// Updates the oldest known remote waiter from the response that granted a hold.
     fn note_wanted(&mut self, now: Instant, attempt: &AttemptState, granted: HoldGrant) {
         let called = attempt.called;
         self.remote = match granted.wanted {
             Some(wanted) => {
                 let remote = Remote::answered(now, called, wanted);
-                // The backend preferred this attempt's waiter, so the other one is not older.
+                // The backend granted the key to this attempt first, so the remote waiter cannot be
+                // older than the local one.
                 let since = remote.since.max(attempt.arrived);
                 Some(Remote { since, ..remote })
             }
+            // A remote waiter that was reported during the call may be newer than the response.
             None => self.remote.filter(|remote| remote.noted >= called),
         };
     }
 
+    /// Handles a busy response: decides how long try-locks wait and when to retry, and returns the
+    /// next phase.
     fn busy(&mut self, now: Instant, mut attempt: AttemptState, busy: BusyInfo) -> Phase {
         self.failures = 0;
-        // Another sidecar uses the key, so the next hold is not kept.
-        (self.used_at, attempt.may_idle) = (None, false);
+        // Another sidecar is using the key, so the next hold is not retained.
+        self.used_at = None;
+        attempt.may_idle = false;
+
         let is_idle = busy.holder.as_ref().map(|holder| holder.may_be_idle);
         let took = now.saturating_since(attempt.called);
         self.look = match is_idle {
-            // The key is reserved for a waiter, or in its lock delay.
+            // There is no holder that could release the key: it is reserved for another waiter, or
+            // in its lock delay.
             None => Duration::ZERO,
             Some(true) => (took * HAND_OVER).clamp(IDLE_LOOK, MAX_IDLE_LOOK),
             Some(false) => LOOK.max(took * 2),
         };
+        // An idle hold is released only for a queued waiter, so even a try-lock has to queue.
         let must_queue = is_idle == Some(true) && !attempt.is_placed;
+
         let ahead = busy.ahead;
         let failures = attempt.failures.saturating_add(1);
         let wait = match self.terms.order {
             QueueOrder::Fifo => self.jitter.spread(self.terms.poll_interval),
-            // Without a queue the next request gets the key, so sidecars spread their retries, further with each
-            // failure.
+            // Without a queue, the next request to arrive gets the key. Sidecars therefore spread
+            // their retries, and back off further after each failure.
             QueueOrder::Any => self
                 .jitter
                 .delay(self.terms.retry, failures)
@@ -308,14 +349,17 @@ impl Slot {
                 .map_or(wait, |hint| wait.min(hint.max(self.terms.retry.initial))),
         );
         self.last_busy = Some(busy);
+
         if !attempt.is_placed && !must_queue {
-            // Nothing of the attempt is left at the backend, unless an earlier call of it is still in flight.
+            // The attempt has left nothing at the backend, unless one of its earlier acquires is
+            // still in flight.
             return if attempt.has_unanswered_acquire {
                 attempt.abandoned(now, None)
             } else {
                 Phase::Free { retry_at: None }
             };
         }
+
         attempt.failures = failures;
         attempt.is_placed = true;
         let ask_at = if std::mem::take(&mut self.turn) || must_queue {
@@ -330,24 +374,28 @@ impl Slot {
         }
     }
 
+    /// Handles a failed acquire, schedules a retry, and returns the next phase.
     fn acquire_failed(
         &mut self,
         now: Instant,
         mut attempt: AttemptState,
         error: BackendError,
     ) -> Phase {
-        let (outcome, retry) = (error.outcome(), error.retry());
+        let outcome = error.outcome();
+        let retry = error.retry();
         self.last_error = Some(Arc::new(error));
         self.look = Duration::ZERO;
         self.is_permanent_error = retry == RetryAdvice::Rarely;
+
         attempt.failures = attempt.failures.saturating_add(1);
         attempt.has_unanswered_acquire |= outcome == CallOutcome::Unknown;
         self.failures = self.failures.saturating_add(1);
         let retry_at = now.saturating_add(self.jitter.delay(self.terms.retry, self.failures));
+
         let had_effect = attempt.has_unanswered_acquire || attempt.request > 0;
         if had_effect {
-            // An earlier call may have left a place or a hold. Retried under the same id while a caller waits, so that
-            // the outcome is read back.
+            // The attempt may have a queue entry or a hold at the backend. Keep its id while a
+            // caller waits, so that the retry reveals the outcome.
             Phase::Waiting {
                 attempt,
                 ask_at: retry_at,
@@ -360,6 +408,7 @@ impl Slot {
         }
     }
 
+    /// Handles the result of a renewal that started at `started_at`, and returns the next phase.
     fn renewed(
         &mut self,
         now: Instant,
@@ -380,6 +429,7 @@ impl Slot {
                     Some(wanted) => self.remote = Some(Remote::answered(now, called, wanted)),
                     None => self.remote = self.remote.filter(|remote| remote.noted >= called),
                 }
+
                 for lease in self.leases.iter() {
                     let deadline = lease.deadline(now, hold.deadline);
                     actions.push(SlotAction::LeaseChanged {
@@ -387,6 +437,7 @@ impl Slot {
                         change: LeaseChange::Renewed { deadline },
                     });
                 }
+
                 self.answer_renewals(now, &hold, called, actions);
                 self.advance_confirms(Progress::Sent, Progress::Confirmed);
                 Phase::Holding(hold)
@@ -397,13 +448,18 @@ impl Slot {
                 } else {
                     LossReason::NotOwner
                 };
-                let stands = self.leases.iter().map(|lease| lease.stands_until(now));
-                let stands = stands.fold(self.reserved_until.max(now), Instant::max);
+                let stands = self
+                    .leases
+                    .iter()
+                    .map(|lease| lease.stands_until(now))
+                    .fold(self.reserved_until.max(now), Instant::max);
                 self.lose_all(reason, actions);
+
                 if hold.attempt.has_unanswered_acquire {
-                    // An acquire whose answer never arrived may still reach the backend, and would lock the key for
-                    // nobody. Some nodes of a quorum may still have the hold. They keep it until the owners know of the
-                    // loss, because it keeps others from a majority.
+                    // An unanswered acquire may still reach the backend and lock the key without an
+                    // owner, so the attempt must be abandoned. Delay that until no owner relies on
+                    // its lease: some nodes of a quorum may still have the hold, which keeps other
+                    // sidecars from reaching a majority.
                     hold.attempt.abandoned_at(stands, None)
                 } else {
                     Phase::Free { retry_at: None }
@@ -416,6 +472,7 @@ impl Slot {
                 hold.doubt(now);
                 let backoff = self.renew_backoff(hold.kept, hold.renew_failures);
                 hold.renew_at = now.saturating_add(backoff);
+
                 let is_told = std::mem::replace(&mut hold.is_uncertain, true);
                 for lease in self.leases.iter().filter(|_| !is_told) {
                     actions.push(SlotAction::LeaseChanged {
@@ -428,12 +485,15 @@ impl Slot {
                     actions.push(SlotAction::RenewFinished { id, result });
                 }
                 self.confirms_unanswered(&error, actions);
+
                 self.last_error = Some(error);
                 Phase::Holding(hold)
             }
         }
     }
 
+    /// Handles the result of a release, which may include the acquire of the `next` attempt.
+    /// Returns the next phase.
     fn released(
         &mut self,
         now: Instant,
@@ -450,13 +510,15 @@ impl Slot {
                 }
             }
             Err(error) => {
+                // The next attempt is kept only if its acquire may have reached the backend.
                 let next = next.filter(|_| error.outcome() == CallOutcome::Unknown);
                 let next = next.map(|next| AttemptState {
                     has_unanswered_acquire: true,
                     ..next
                 });
                 self.last_error = Some(Arc::new(error));
-                // The release may not have taken effect, so the hold is abandoned.
+
+                // The release may not have taken effect, so abandon the hold.
                 hold.abandoned(now, next)
             }
         }

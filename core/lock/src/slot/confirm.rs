@@ -1,7 +1,8 @@
-//! Releases whose callers ask whether the backend had the hold until then.
+//! Confirmed releases, whose callers want to know whether the backend still had the hold.
 //!
-//! A renewal answers that, before the hold is released or serves another lease. The release itself cannot: if its answer is lost, the
-//! next try finds no hold, whether there was one or not.
+//! The slot finds out by renewing the hold before it releases it or grants another lease. The
+//! release call itself cannot provide this information: if its response is lost, the retry finds no
+//! hold, whether or not one existed before.
 
 use std::sync::Arc;
 
@@ -12,18 +13,21 @@ use super::{
 };
 use crate::{BackendError, LossReason};
 
-/// How far the question about a released lease is.
+/// The progress of confirming one released lease.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Progress {
-    /// No renewal has begun since the release.
+    /// No renewal has started since the lease was released.
     Asked,
+    /// A renewal has started since the release, but none has succeeded yet.
     Sent,
-    /// The backend had the hold. The caller receives that when a release that follows was answered.
+    /// The backend still had the hold. If the hold is now being released, the result is reported
+    /// once that call has finished.
     Confirmed,
 }
 
 impl Slot {
-    /// Whether a renewal must confirm the hold for a released lease. A drain waits only for one that is in flight.
+    /// Returns whether a released lease is still waiting for a renewal to confirm the hold. Always
+    /// false during a drain, which waits only for a renewal that is already in flight.
     pub(super) fn is_confirming(&self) -> bool {
         self.draining.is_none()
             && self
@@ -32,13 +36,19 @@ impl Slot {
                 .any(|(_, progress)| *progress != Progress::Confirmed)
     }
 
+    /// Moves all confirmations that are in the state `from` to the state `to`.
     pub(super) fn advance_confirms(&mut self, from: Progress, to: Progress) {
-        for (_, progress) in self.confirms.iter_mut().filter(|(_, at)| *at == from) {
+        for (_, progress) in self
+            .confirms
+            .iter_mut()
+            .filter(|(_, progress)| *progress == from)
+        {
             *progress = to;
         }
     }
 
-    /// Reports the answers that are final. If the hold ended without a confirmation, the lease counts as lost for this reason.
+    /// Reports and removes the confirmations whose result is final. If the hold ended before it was
+    /// confirmed, the lease is reported as lost with `reason`.
     pub(super) fn answer_confirms(&mut self, reason: LossReason, actions: &mut Vec<SlotAction>) {
         self.confirms.retain(|&(lease, progress)| {
             let answer = match (progress, &self.phase) {
@@ -47,6 +57,7 @@ impl Slot {
                 (Progress::Confirmed, _) => ReleaseConfirmation::Released,
                 _ => ReleaseConfirmation::Lost(reason),
             };
+
             actions.push(SlotAction::Confirmed {
                 lease,
                 result: answer,
@@ -55,7 +66,7 @@ impl Slot {
         });
     }
 
-    /// Reports that the backend did not answer yet.
+    /// Reports [`ReleaseConfirmation::Unknown`] for all pending confirmations, which stay pending.
     pub(super) fn confirms_unanswered(
         &self,
         error: &Arc<BackendError>,

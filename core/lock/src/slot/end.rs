@@ -1,4 +1,5 @@
-//! How leases, waits and holds end.
+//! Ends leases and holds (by expiry, release, drain or shutdown), renews leases, and refuses
+//! waiters.
 
 use std::{sync::Arc, time::Duration};
 
@@ -17,11 +18,14 @@ use crate::{
 };
 
 impl Slot {
-    /// Marks as lost what has expired at `now`. Runs before an event at `now` is processed.
+    /// Ends the leases and the hold that have expired by `now`. This runs before every event.
     pub(super) fn expire(&mut self, now: Instant, actions: &mut Vec<SlotAction>) {
         let Phase::Holding(hold) = &self.phase else {
             return;
         };
+
+        // A lease keeps its own loss reason only if it ended by the hold's deadline. The others are
+        // lost with the hold.
         let end = hold.deadline;
         while let Some((lease, reason)) = self.leases.pop_ended(now.min(end.instant())) {
             self.end_lease(now, &lease, reason, actions);
@@ -31,17 +35,24 @@ impl Slot {
         }
     }
 
+    /// Gives up a hold whose deadline has passed, and reports its leases as lost.
     fn hold_expired(&mut self, now: Instant, actions: &mut Vec<SlotAction>) {
         let Phase::Holding(hold) = &self.phase else {
             return;
         };
-        let delays = self.leases.iter().map(Lease::lock_delay);
-        let delay = delays.max().unwrap_or_default();
+
+        let delay = self
+            .leases
+            .iter()
+            .map(Lease::lock_delay)
+            .max()
+            .unwrap_or_default();
         let quiet = self.quiet_until.max(Some(now.saturating_add(delay)));
+
         if let Some(quiet) = quiet.filter(|quiet| now < *quiet) {
-            // The hold is left to expire at the backend, which then applies the lock delay; after a release it would
-            // not. A call without an answer may have extended the hold, which would block this sidecar's own waiters,
-            // so it is abandoned after the delay.
+            // Let the hold expire at the backend, which applies the lock delay after an expiry but
+            // not after a release. However, an unanswered call may have extended the hold, which
+            // would block this sidecar's own waiters. In that case, abandon it after the delay.
             self.phase = if self.call.is_some()
                 || hold.doubted.is_some()
                 || hold.unanswered_renewals > 0
@@ -52,30 +63,33 @@ impl Slot {
                 Phase::Free { retry_at: None }
             };
         } else if self.call.is_some() || self.queue.is_empty() {
-            // A renewal in flight may still extend the hold, so it is abandoned.
+            // Abandon the hold, because a renewal in flight may still extend it.
             self.phase = hold.attempt.clone().abandoned(now, None);
         } else {
-            // The local waiters have no place in the backend's queue yet. The release gives them one before other
-            // sidecars are notified.
+            // The local waiters have no queue entry at the backend yet. A release creates one
+            // before other sidecars are notified.
             self.release_hold(now, actions);
         }
+
         self.lose_all(LossReason::Expired, actions);
     }
 
-    /// Ends all leases, because their hold is lost.
+    /// Reports all leases as lost because their hold is gone, and resets the state that belonged to
+    /// the hold.
     pub(super) fn lose_all(&mut self, reason: LossReason, actions: &mut Vec<SlotAction>) {
         while let Some(lease) = self.leases.pop() {
             self.report_lost(lease.id, reason, actions);
         }
         self.answer_confirms(reason, actions);
-        // The backend applies the lock delay now that the hold is gone.
+
+        // With the hold gone, it is up to the backend to enforce the lock delay.
         self.quiet_until = None;
         self.reserved_until = Instant::default();
         self.remote = None;
     }
 
-    /// Ends a lease without its owner's action. The hold is kept until the latest expiry that the owner received, and
-    /// then for the lock delay.
+    /// Ends a lease that its owner has not released. The hold is kept for as long as the owner may
+    /// rely on the lease, and then for the lock delay.
     pub(super) fn end_lease(
         &mut self,
         now: Instant,
@@ -84,17 +98,21 @@ impl Slot {
         actions: &mut Vec<SlotAction>,
     ) {
         self.left(now);
-        // Such a hold is not retained, so that the key is free at that time and not `retain` later.
+
+        // Do not retain the hold, so that the key becomes free right after the lock delay.
         self.used_at = None;
         if let Phase::Holding(hold) = &mut self.phase {
             hold.is_retained = false;
         }
+
         let until = lease.stands_until(now).max(now);
         self.reserved_until = self.reserved_until.max(until);
         self.keep_quiet(until, lease.lock_delay());
+
         self.report_lost(lease.id, reason, actions);
     }
 
+    /// Reports a lease as lost, and fails its pending renewals.
     fn report_lost(&mut self, lease: LeaseRef, reason: LossReason, actions: &mut Vec<SlotAction>) {
         actions.push(SlotAction::LeaseChanged {
             lease,
@@ -103,7 +121,7 @@ impl Slot {
         self.refuse_renewals(lease, &RenewRefusal::Lost(reason), actions);
     }
 
-    /// Notes that a lease has ended, and that the hold is idle if it was the last one.
+    /// Records that the hold became idle at `now`, if no leases remain.
     fn left(&mut self, now: Instant) {
         if self.leases.is_empty()
             && let Phase::Holding(hold) = &mut self.phase
@@ -113,12 +131,14 @@ impl Slot {
         }
     }
 
+    /// Makes the lock delay last until at least `start + delay`.
     fn keep_quiet(&mut self, now: Instant, delay: Duration) {
         if !delay.is_zero() {
             self.quiet_until = self.quiet_until.max(Some(now.saturating_add(delay)));
         }
     }
 
+    /// Ends a lease at its owner's request. Unknown leases are ignored.
     pub(super) fn release_lease(
         &mut self,
         now: Instant,
@@ -129,6 +149,7 @@ impl Slot {
         if self.leases.remove(lease).is_none() {
             return;
         }
+
         self.left(now);
         self.refuse_renewals(lease, &RenewRefusal::Unknown, actions);
         if confirm {
@@ -136,6 +157,7 @@ impl Slot {
         }
     }
 
+    /// Ends a lease at the driver's request. Unknown leases are ignored.
     pub(super) fn revoke(
         &mut self,
         now: Instant,
@@ -148,16 +170,18 @@ impl Slot {
         }
     }
 
-    /// Marks the hold as unconfirmed if it belongs to the session: it remains at the backend, but only a renewal shows
-    /// whether it still belongs to this sidecar.
+    /// Marks the hold as unconfirmed if it belongs to the lost session. The hold remains at the
+    /// backend, but only a renewal can show whether this sidecar still owns it.
     pub(super) fn session_lost(
         &mut self,
         now: Instant,
         session: u64,
         actions: &mut Vec<SlotAction>,
     ) {
-        // A grant in this session may still be in flight. Session numbers increase.
+        // Remember the session, because a grant from it may still be in flight. Session numbers
+        // increase, so the highest one is enough.
         self.lost_session = self.lost_session.max(Some(session));
+
         if let Phase::Holding(hold) = &mut self.phase
             && hold.session == session
         {
@@ -166,11 +190,12 @@ impl Slot {
         }
     }
 
-    /// Reports all leases as uncertain, unless that was done before.
+    /// Reports all leases as uncertain, unless they already are.
     pub(super) fn make_uncertain(&mut self, actions: &mut Vec<SlotAction>) {
         let Phase::Holding(hold) = &mut self.phase else {
             return;
         };
+
         if !std::mem::replace(&mut hold.is_uncertain, true) {
             for lease in self.leases.iter() {
                 actions.push(SlotAction::LeaseChanged {
@@ -181,6 +206,7 @@ impl Slot {
         }
     }
 
+    /// Refuses all waiters and ends all leases. The hold is released once no owner can rely on it.
     pub(super) fn drain(
         &mut self,
         now: Instant,
@@ -193,7 +219,7 @@ impl Slot {
         }
     }
 
-    /// Ends the slot because its process ends, which cannot wait for the leases to expire.
+    /// Ends all leases because the process is about to exit, and cannot wait for them to expire.
     pub(super) fn shut_down(
         &mut self,
         now: Instant,
@@ -207,14 +233,17 @@ impl Slot {
                 .iter()
                 .any(|lease| !lease.lock_delay().is_zero());
         if farewell == ShutdownMode::Release && !is_delayed {
+            // Clearing the reservation makes the next step release the hold.
             self.refuse_all(reason, actions);
             self.lose_all(reason, actions);
             return;
         }
+
         let is_believed = is_delayed
             || now < self.reserved_until
             || self.leases.iter().any(|lease| !lease.ends_promptly());
         if is_believed && matches!(self.phase, Phase::Holding(_)) {
+            // Forget the hold without releasing it, so that it expires at the backend.
             self.refuse_all(reason, actions);
             self.phase = Phase::Free { retry_at: None };
             self.confirms_unanswered(&Arc::new(crate::BackendError::timeout()), actions);
@@ -225,6 +254,7 @@ impl Slot {
         }
     }
 
+    /// Puts the slot into the draining state, and refuses all queued waiters.
     fn refuse_all(&mut self, reason: LossReason, actions: &mut Vec<SlotAction>) {
         self.draining = Some(reason);
         while let Some(waiter) = self.queue.pop() {
@@ -235,6 +265,8 @@ impl Slot {
         }
     }
 
+    /// Renews a lease for its owner. Responds immediately if the hold lasts long enough, and
+    /// otherwise after the hold's next renewal.
     pub(super) fn renew_lease(
         &mut self,
         now: Instant,
@@ -251,6 +283,7 @@ impl Slot {
             });
             return;
         };
+
         found.renew(now, ttl, terms);
         if is_covered(now, hold, found.ttl) {
             let deadline = found.deadline(now, hold.deadline);
@@ -268,7 +301,8 @@ impl Slot {
         }
     }
 
-    /// Answers the callers whose renewals are covered by a successful renewal of the hold that began at `called`.
+    /// Completes the pending lease renewals that are covered by a successful renewal of the hold,
+    /// which started at `started_at`.
     pub(super) fn answer_renewals(
         &mut self,
         now: Instant,
@@ -281,6 +315,7 @@ impl Slot {
             let Some(found) = leases.get_mut(*lease) else {
                 return false;
             };
+
             let is_answered = (*asked <= called && hold.attempt.ttl >= found.ttl)
                 || is_covered(now, hold, found.ttl);
             if is_answered {
@@ -295,6 +330,7 @@ impl Slot {
         });
     }
 
+    /// Fails all pending renewals of one lease.
     fn refuse_renewals(
         &mut self,
         lease: LeaseRef,
@@ -312,8 +348,11 @@ impl Slot {
         });
     }
 
-    /// Refuses waiters after the answer to a call that began at `called`: those that had timed out by then, including
-    /// the try-locks that arrived before the call. If a retry cannot help, refuses all.
+    /// Refuses waiters after an acquire that started at `started_at` did not get the key.
+    ///
+    /// After a permanent error, all waiters are refused. Otherwise only those are refused that had
+    /// already timed out when the call started, because the response may be outdated for the
+    /// others. This includes try-locks whose grace period was over.
     pub(super) fn refuse_answered(
         &mut self,
         now: Instant,
@@ -335,12 +374,13 @@ impl Slot {
         }
     }
 
-    /// Whether the backend has given an answer to refuse a waiter with.
+    /// Returns whether there is an error or a busy response that can explain a refusal.
     fn has_answer(&self) -> bool {
         self.last_error.is_some() || self.last_busy.is_some()
     }
 
-    /// How long try-locks wait now. While this sidecar has the hold, no look at the backend can help them.
+    /// Returns the grace period that applies to try-locks now. It is zero while this sidecar has
+    /// the hold or is giving it up, because checking the backend again would not help.
     pub(super) fn look(&self) -> Duration {
         match self.phase {
             Phase::Free { .. } | Phase::Asking(_) | Phase::Waiting { .. } => self.look,
@@ -348,9 +388,12 @@ impl Slot {
         }
     }
 
-    /// Refuses the waiters that had timed out at `end`, and the try-locks whose look was over. Returns whether there were any.
+    /// Refuses the waiters that had timed out by `cutoff`, including try-locks whose grace period
+    /// was over. Returns whether any were refused.
     pub(super) fn refuse_timed_out(&mut self, end: Instant, actions: &mut Vec<SlotAction>) -> bool {
-        let (before, look) = (self.queue.len(), self.look());
+        let before = self.queue.len();
+        let look = self.look();
+
         while let Some(waiter) = self.queue.pop_timed_out(end, look) {
             let refusal = self.refusal(self.latest);
             actions.push(SlotAction::Refuse {
@@ -358,9 +401,12 @@ impl Slot {
                 refusal,
             });
         }
+
         self.queue.len() < before
     }
 
+    /// Builds the refusal for a waiter from the local hold, or else from the backend's last
+    /// response.
     fn refusal(&self, now: Instant) -> AcquireRefusal {
         if let Phase::Holding(hold) = &self.phase {
             let holder = self.local_holder(now, hold);
@@ -371,7 +417,9 @@ impl Slot {
                 is_overdue: false,
             };
         }
-        // After a failed release no call is made until the end of the `minHold`, so the last error says nothing about now.
+
+        // After a failed release, no call is sent until `minHold` ends. The last error is therefore
+        // outdated, and the key is known to be closed.
         if let Phase::Abandoning { attempt, .. } = &self.phase
             && now < attempt.rests_until
         {
@@ -381,6 +429,7 @@ impl Slot {
                 is_overdue: false,
             };
         }
+
         if let Some(error) = &self.last_error {
             return AcquireRefusal::Backend(Arc::clone(error));
         }
@@ -392,9 +441,11 @@ impl Slot {
         }
     }
 
+    /// Describes the local owner that blocks a waiter, if there is one.
     fn local_holder(&self, now: Instant, hold: &Hold) -> Option<Holder> {
         let Some(lease) = self.leases.iter().next() else {
-            // The owner of a lease that ended without its action may rely on it until then.
+            // No lease is active, but the previous owner may rely on its lease until the
+            // reservation ends.
             return (now < self.reserved_until).then(|| Holder {
                 owner: hold.attempt.owner.clone(),
                 mode: hold.attempt.mode,
@@ -404,6 +455,7 @@ impl Slot {
                 may_be_idle: false,
             });
         };
+
         Some(Holder {
             owner: lease.owner.clone(),
             mode: lease.mode,
@@ -414,7 +466,8 @@ impl Slot {
         })
     }
 
-    /// Ends an abandonment whose time has passed: nothing is left at the backend, even if it never confirmed that.
+    /// Stops abandoning an attempt whose effects must have expired by now, even though the backend
+    /// never confirmed that.
     pub(super) fn end_abandoning(&mut self, now: Instant) {
         let phase = std::mem::replace(&mut self.phase, Phase::Free { retry_at: None });
         if let Phase::Abandoning { then, .. } = phase {
@@ -423,7 +476,9 @@ impl Slot {
     }
 }
 
-/// Whether a lease can be renewed to `ttl` without a backend call: two thirds of what a renewal brings must be left.
+/// Returns whether a lease can be renewed for `ttl` without a backend call. The hold must be
+/// confirmed, its ttl must be at least as long, and at least two thirds of [`Hold::max_validity`]
+/// must remain.
 fn is_covered(now: Instant, hold: &Hold, ttl: Ttl) -> bool {
     hold.doubted.is_none()
         && hold.ttl >= ttl

@@ -1,4 +1,4 @@
-//! The events that a slot processes.
+//! The inputs of a slot: events and configuration.
 
 use std::{sync::Arc, time::Duration};
 
@@ -12,180 +12,194 @@ use crate::{
     time::{Instant, Ttl},
 };
 
-/// The id of a waiter. The registry assigns it; it is unique in the process and increases with each waiter.
+/// The id of a waiter, assigned by the driver. Ids are unique within the process and increase with
+/// each waiter.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct WaiterId(pub u64);
 
-/// The id of a backend call. The slot assigns it; it is unique within the slot.
+/// The id of a backend call, assigned by the slot and unique within it.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct CallId(pub u64);
 
-/// The id of a renewal request. The registry assigns it; it is unique in the process.
+/// The id of a renewal request, assigned by the driver and unique within the process.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct RenewId(pub u64);
 
-/// The part of a policy that a slot applies.
+/// The settings of a policy that a slot needs.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct SlotConfig {
     /// The order in which waiters are served.
     pub order: QueueOrder,
-    /// The time after the loss of a holder for which the key is not granted.
+    /// How long the key stays closed after its holder was lost.
     pub lock_delay: Duration,
     /// How long an idle hold is kept while no other sidecar wants the key.
     pub retain: Duration,
-    /// How long an auto-renewed lease is renewed without a sign of its owner's life; `None` for 10 minutes if the lease
-    /// has no `maxHold`, and no limit otherwise.
+    /// How long an automatically renewed lease may go without activity from its owner before it
+    /// ends. `None` means 10 minutes for a lease without `maxHold`, and no limit otherwise.
     pub idle: Option<Duration>,
     /// The backoff between failed attempts.
     pub retry: Backoff,
-    /// How often to ask again for a place in the queue if no [`SlotEvent::MayBeFree`] arrives.
+    /// How often a waiting attempt repeats its acquire if no [`SlotEvent::MayBeFree`] arrives.
     pub poll_interval: Duration,
-    /// The timeout of a backend call, after which its outcome is unknown. Never more than half of the call's ttl.
+    /// The timeout of a backend call, after which its outcome is unknown. The slot caps it at half
+    /// of the call's ttl.
     pub call_timeout: Duration,
 }
 
-/// A bounded exponential backoff, usually with full jitter
-/// ([Exponential Backoff And Jitter](https://aws.amazon.com/blogs/architecture/exponential-backoff-and-jitter/)).
+/// A bounded exponential backoff, usually with full jitter ([Exponential Backoff And
+/// Jitter](https://aws.amazon.com/blogs/architecture/exponential-backoff-and-jitter/)).
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Backoff {
-    /// The bound of the first delay, at least a millisecond.
+    /// The upper bound of the first delay. Values below 1 ms are treated as 1 ms.
     pub initial: Duration,
-    /// The largest bound.
+    /// The value at which the bound stops growing.
     pub max: Duration,
-    /// The factor by which the bound grows, 1 to 10.
+    /// The factor by which the bound grows after each failure, from 1 to 10.
     pub factor: u32,
-    /// Whether a delay is random between zero and the bound; otherwise it equals the bound.
+    /// Whether each delay is chosen at random up to the bound. Otherwise it equals the bound.
     pub is_jittered: bool,
 }
 
-/// A caller asks for a lease.
+/// A caller's request for a lease.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct NewWaiter {
-    /// The waiter.
+    /// The id by which later events and actions refer to this waiter.
     pub waiter: WaiterId,
-    /// Exclusive or shared.
+    /// Whether the lease is exclusive or shared.
     pub mode: LockMode,
-    /// The lease's ttl.
+    /// How long the lease lasts without a renewal.
     pub ttl: Ttl,
-    /// Until when it may queue; `now` for a try-lock, which still waits for the answer of the backend.
+    /// When the waiter times out. For a try-lock, pass `now`; the slot still waits for the
+    /// backend's response.
     pub wait_until: Instant,
-    /// The party that renews the lease.
+    /// Who renews the lease.
     pub renew: RenewMode,
-    /// The hard cap on the lease's life; [`Duration::MAX`] for none.
+    /// The maximum lifetime of the lease, or [`Duration::MAX`] for no limit.
     pub max_hold: Duration,
-    /// Whether the owner keeps a stream open, so that the idle limit does not apply.
+    /// Whether the owner has a stream open. The idle limit does not apply while it does.
     pub is_attached: bool,
     /// The owner's display name.
     pub owner: Owner,
-    /// Whether a hold that is acquired for it may be kept afterwards: see [`super::RetentionStats`].
+    /// Whether a hold that is acquired for this waiter may be retained afterwards. See
+    /// [`super::RetentionStats`].
     pub may_retain: bool,
 }
 
-/// The events that a slot processes.
+/// An input to [`super::Slot::handle`].
 #[derive(Debug)]
 pub enum SlotEvent {
-    /// A caller asks for a lease.
+    /// A caller requests a lease.
     Acquire(NewWaiter),
-    /// A caller disconnected before it was answered. If a grant was sent at the same time, the registry releases it.
+    /// A caller disconnected while it was waiting. If the cancellation races with a grant, the
+    /// driver releases that lease.
     Cancel(WaiterId),
-    /// A caller renews its lease, with a new ttl if it names one.
+    /// A caller renews its lease.
     Renew {
-        /// The lease.
+        /// The lease to renew.
         lease: LeaseRef,
-        /// The request, answered by one [`super::Action::RenewFinished`].
+        /// The id of this request. Exactly one [`super::SlotAction::RenewFinished`] responds to it.
         id: RenewId,
-        /// The new ttl.
+        /// The new ttl, or `None` to keep the current one.
         ttl: Option<Ttl>,
     },
-    /// A call used the lease, which shows that its owner is alive.
+    /// An API request used the lease, which shows that its owner is alive.
     Touch(LeaseRef),
-    /// A stream of the lease's owner was opened or closed.
+    /// The owner of a lease opened or closed a stream.
     Attach {
-        /// The lease.
+        /// The lease that the stream reports on.
         lease: LeaseRef,
         /// Whether a stream is open now.
         is_attached: bool,
     },
-    /// The lease's owner has probably died: no process that may own it has run since `since`, or the connection that it
-    /// was granted on was reset. If no call has used the lease after that instant, and none does, it ends after its ttl.
+    /// The owner of a lease has probably died: either all processes that could own it have exited,
+    /// or the connection on which it was granted was reset. The lease ends after one more ttl,
+    /// unless a request uses it after `since`.
     Orphaned {
-        /// The lease.
+        /// The lease that may have lost its owner.
         lease: LeaseRef,
         /// The latest instant at which the owner can have died.
         since: Instant,
     },
     /// A caller releases its lease.
     Release {
-        /// The lease.
+        /// The lease to release.
         lease: LeaseRef,
-        /// Whether to ask the backend if the hold was still there, and to report its answer.
+        /// Whether to check that the backend still has the hold, and report the result in
+        /// [`super::SlotAction::Confirmed`].
         confirm: bool,
     },
-    /// The registry ends a lease for a reason of its own.
+    /// The driver ends a lease early, for example because a sibling key was lost.
     Revoke {
-        /// The lease.
+        /// The lease to end.
         lease: LeaseRef,
-        /// The reason.
+        /// The reason to report to its owner.
         reason: crate::lease::LossReason,
     },
-    /// A backend call ended.
+    /// A backend call completed, failed or timed out.
     CallFinished {
-        /// The id of the call.
+        /// The id from [`super::SlotAction::Call`].
         call: CallId,
-        /// Its outcome.
+        /// The result of the call.
         response: CallResponse,
     },
     /// Another sidecar wants the key.
     Wanted(RemoteWaiter),
-    /// The key may be free: ask again. Also sent for [`crate::backend::BackendEvent::Resync`].
+    /// The key may be free, so a waiting attempt should retry now. The driver also sends this for
+    /// [`crate::backend::BackendEvent::Resync`].
     MayBeFree,
-    /// The backend granted the key to the slot's place in the queue ([`crate::backend::BackendEvent::Granted`]).
+    /// The backend handed the key over to this slot's queue entry. See
+    /// [`crate::backend::BackendEvent::Granted`].
     Granted {
-        /// The attempt that has the place.
+        /// The attempt that owns the queue entry.
         hold: HoldId,
-        /// The last of its requests that the backend had answered.
+        /// The sequence number of the attempt's last request that the backend had processed.
         sequence: u32,
-        /// The grant.
+        /// The hold that the attempt now has.
         granted: HoldGrant,
     },
-    /// A backend session ended. Its holds remain at the backend until they expire, and a renewal must confirm them.
+    /// A backend session ended. Its holds remain at the backend until they expire, but are
+    /// unconfirmed until a renewal succeeds.
     SessionLost {
-        /// The number of the session.
+        /// The number of the session, as in [`HoldGrant::session`].
         session: u64,
     },
-    /// The backend was reconnected. The server may have restarted and lost the hold, so a renewal must confirm it
-    /// before it serves another lease.
+    /// The connection to the backend was re-established. The server may have restarted and lost the
+    /// hold, so the hold is unconfirmed until a renewal succeeds.
     Reconnected,
-    /// The instant of [`super::Slot::next_wake`] has arrived.
+    /// The instant returned by [`super::Slot::next_wake`] has been reached.
     Tick,
-    /// The policy changed. Running leases keep their terms until their next renewal.
+    /// The policy changed. Active leases keep their old configuration until their owners next renew
+    /// them.
     Reconfigure(Arc<SlotConfig>),
-    /// Stop serving: refuse waiters and end all leases with the reason. The hold is released once the latest expiry
-    /// that an owner received has passed (law 13), or at once if there is none.
+    /// Refuses all waiters and ends all leases with the given reason. The hold is released as soon
+    /// as no owner can still rely on its lease (invariant: Reported expiries are binding).
     Drain(crate::lease::LossReason),
-    /// The process ends: like [`SlotEvent::Drain`], but without time to wait.
+    /// The process is about to exit. This is like [`SlotEvent::Drain`], except that the slot cannot
+    /// wait for reported expiries to pass.
     Shutdown(ShutdownMode),
 }
 
-/// How to leave a hold when the sidecar ends.
+/// What happens to a hold when the sidecar shuts down.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ShutdownMode {
-    /// The owners have ended, or a second holder costs work only: release it at once, unless a lock delay applies.
+    /// Release the hold immediately, unless a lock delay applies. Use this if the owners have
+    /// exited, or if a second holder would only duplicate work.
     Release,
-    /// The owners keep running. Leases on a stream are reported `lost` and released. The others, and those with a
-    /// longer notice, are left to expire at the backend, because their owners rely on the expiry that they received.
+    /// Assume that the owners keep running. The hold is released only if every owner can be sent
+    /// `lost` on a stream and needs no more than the default notice. Otherwise it is left to expire
+    /// at the backend, because an owner still relies on its reported expiry.
     Expire,
 }
 
-/// The outcome of a backend call. The variant matches the call.
+/// The result of a backend call. The variant must match that of the [`super::BackendCall`].
 #[derive(Debug)]
 pub enum CallResponse {
-    /// The answer to an acquire.
+    /// The result of [`crate::Backend::acquire`].
     Acquire(Result<AcquireResponse, BackendError>),
-    /// The answer to a renewal.
+    /// The result of [`crate::Backend::renew`].
     Renew(Result<RenewResponse, BackendError>),
-    /// The answer to a release.
+    /// The result of [`crate::Backend::release`].
     Release(Result<ReleaseResponse, BackendError>),
-    /// The answer to an abandonment.
+    /// The result of [`crate::Backend::abandon`].
     Abandon(Result<AbandonResponse, BackendError>),
 }

@@ -1,12 +1,13 @@
-//! Random delays for backoffs, seeded by the slot's ids so that a run can be repeated.
+//! Randomized delays for retries and polls. The generator is seeded from a hold id, so that tests
+//! are reproducible.
 
 use std::time::Duration;
 
 use super::event::Backoff;
 use crate::name::HoldId;
 
-/// The backoff between the calls that abandon an attempt: short enough that the next caller waits less than a second
-/// once the backend is back.
+/// The backoff between abandon calls. It is short enough that the next caller waits less than a
+/// second once the backend has recovered.
 pub(super) const ABANDON: Backoff = Backoff {
     initial: Duration::from_millis(50),
     max: Duration::from_millis(400),
@@ -14,7 +15,8 @@ pub(super) const ABANDON: Backoff = Backoff {
     is_jittered: true,
 };
 
-/// SplitMix64 ("Fast splittable pseudorandom number generators", OOPSLA 2014): enough to spread retries.
+/// A SplitMix64 generator ("Fast splittable pseudorandom number generators", OOPSLA 2014), which is
+/// good enough to spread out retries.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub(super) struct Jitter(u64);
 
@@ -36,8 +38,9 @@ impl Jitter {
         z ^ (z >> 31)
     }
 
-    /// The delay after `failures` failures in a row (from 1): the grown bound, or with full jitter a random time from
-    /// one millisecond up to about that bound.
+    /// Returns the delay after `failures` consecutive failures, counted from 1. Without jitter this
+    /// is the exponentially growing bound. With jitter it is 1 ms plus a random time below that
+    /// bound.
     pub(super) fn delay(&mut self, backoff: Backoff, failures: u32) -> Duration {
         let growth = backoff
             .factor
@@ -47,13 +50,15 @@ impl Jitter {
         let micros = u64::try_from(bound.as_micros())
             .unwrap_or(u64::MAX)
             .max(1_000);
+
         if !backoff.is_jittered {
             return Duration::from_micros(micros);
         }
         Duration::from_micros(1_000 + self.draw() % micros)
     }
 
-    /// `poll`, shortened by up to a quarter at random, so that sidecars do not all ask at once.
+    /// Returns `interval` shortened at random by up to a quarter, so that sidecars do not all poll
+    /// at the same time.
     pub(super) fn spread(&mut self, poll: Duration) -> Duration {
         let quarter = u64::try_from(poll.as_micros() / 4)
             .unwrap_or(u64::MAX)
@@ -80,6 +85,7 @@ mod tests {
             let bound = (BACKOFF.initial * 2_u32.saturating_pow(failures - 1).min(1 << 10))
                 .min(BACKOFF.max);
             let drawn: Vec<_> = (0..200).map(|_| jitter.delay(BACKOFF, failures)).collect();
+
             assert!(
                 drawn
                     .iter()
@@ -87,9 +93,12 @@ mod tests {
             );
             assert!(
                 drawn.iter().any(|delay| *delay < bound / 4),
-                "full jitter reaches low"
+                "some delays are well below the bound"
             );
-            assert!(drawn.iter().any(|delay| *delay > bound / 2), "and high");
+            assert!(
+                drawn.iter().any(|delay| *delay > bound / 2),
+                "some delays are close to the bound"
+            );
         }
     }
 
@@ -100,6 +109,7 @@ mod tests {
             is_jittered: false,
             ..BACKOFF
         };
+
         let delays =
             [1, 2, 3, 6, 7, 40].map(|failures| jitter.delay(backoff, failures).as_millis());
         assert_eq!(delays, [50, 100, 200, 1_600, 2_000, 2_000]);

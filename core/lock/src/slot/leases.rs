@@ -10,13 +10,14 @@ use crate::{
     token::FencingToken,
 };
 
-/// How long the owner of a stream has to read that its lease is lost before the key is granted to another, unless it
-/// asks for longer.
+/// How long the key stays closed after a stream has reported a lease as lost, so that the owner can
+/// react. An owner may request a longer notice.
 const NOTICE: Duration = Duration::from_millis(100);
-/// The idle limit of a lease that neither `maxHold` nor an idle limit of the policy ends.
+
+/// The idle limit of a lease that has no `maxHold`, if the policy sets no idle limit either.
 const DEFAULT_IDLE: Duration = Duration::from_mins(10);
 
-/// An active lease.
+/// A lease that has been granted and has not ended yet.
 #[derive(Clone, Debug)]
 pub(super) struct Lease {
     pub(super) id: LeaseRef,
@@ -25,31 +26,34 @@ pub(super) struct Lease {
     pub(super) ttl: Ttl,
     pub(super) owner: Owner,
     pub(super) granted: Instant,
-    /// [`Duration::MAX`] if it has no limit.
+    /// The maximum lifetime, or [`Duration::MAX`] for no limit.
     max_hold: Duration,
-    /// The deadline that its owner's last renewal set; `None` if the sidecar renews it.
+    /// The deadline set by the grant or the owner's last renewal, or `None` if the sidecar renews
+    /// the lease.
     own: Option<Deadline>,
-    /// When the sidecar stops renewing it because its owner may have died; `None` while nothing suggests that.
+    /// When the lease ends because its owner has probably died, or `None` if nothing suggests that.
     lapse: Option<Deadline>,
+    /// Whether the owner has a stream open.
     is_attached: bool,
-    /// How long its owner needs to stop after a stream has reported the loss.
+    /// How long the owner needs to stop working after a stream has reported the loss.
     notice: Duration,
-    /// Whether its owner's process is watched and runs.
+    /// Whether the driver watches the owner's process, which is then known to be running.
     pub(super) is_bound: bool,
+    /// When the owner last showed that it is alive.
     last_sign: Instant,
-    /// The latest expiry that its owner received. The lease does not end sooner unless the owner ends it.
+    /// The latest expiry that was reported to the owner (rule: Reported expiries).
     promised_until: Instant,
-    // The terms under which it was granted or last renewed.
+    /// The configuration at the time of the grant or of the owner's last renewal.
     terms: Arc<SlotConfig>,
 }
 
 impl Lease {
-    pub(super) fn granted(
+    pub(super) fn new(
         now: Instant,
         id: LeaseRef,
         token: FencingToken,
         waiter: Waiter,
-        terms: Arc<SlotConfig>,
+        config: Arc<SlotConfig>,
     ) -> Self {
         let Waiter {
             id: _,
@@ -63,6 +67,7 @@ impl Lease {
             is_attached,
             is_try: _,
         } = waiter;
+
         Self {
             id,
             token,
@@ -78,34 +83,40 @@ impl Lease {
             is_bound: false,
             last_sign: now,
             promised_until: now,
-            terms,
+            terms: config,
         }
     }
 
-    /// When and why it ends, if the hold lasts that long.
+    /// Returns when and why the lease will end, assuming that the hold lasts that long.
     fn own_end(&self) -> (Instant, LossReason) {
-        let cap = self.granted.saturating_add(self.max_hold);
-        let mut end = (cap, LossReason::MaxHold);
-        if let Some(own) = self.own.or(self.lapse)
-            && own.instant() < end.0
+        let mut end = self.granted.saturating_add(self.max_hold);
+        let mut reason = LossReason::MaxHold;
+
+        if let Some(deadline) = self.own.or(self.lapse)
+            && deadline.instant() < end
         {
-            end = (own.instant(), LossReason::NotRenewed);
+            end = deadline.instant();
+            reason = LossReason::NotRenewed;
         }
-        if let Some(idle) = self.idle_end()
-            && idle < end.0
+        if let Some(idle_end) = self.idle_end()
+            && idle_end < end
         {
-            end = (idle, LossReason::Idle);
+            end = idle_end;
+            reason = LossReason::Idle;
         }
-        end
+
+        (end, reason)
     }
 
+    /// Returns when the lease reaches its idle limit, or `None` if no idle limit applies.
     fn idle_end(&self) -> Option<Instant> {
         if self.own.is_some() || self.is_attached || self.is_bound {
             return None;
         }
+
         let default = (self.max_hold == Duration::MAX).then_some(DEFAULT_IDLE);
         let limit = self.terms.idle.or(default)?;
-        // Answers that were given while a stream was open remain valid after it closed.
+        // An expiry that was reported while a stream was open remains binding after it closes.
         Some(
             self.last_sign
                 .saturating_add(limit)
@@ -113,13 +124,16 @@ impl Lease {
         )
     }
 
-    /// Its latest possible end; the hold may end sooner.
+    /// Returns when the lease will end, assuming that the hold lasts that long.
     pub(super) fn end(&self) -> Instant {
         self.own_end().0
     }
 
-    /// Until when its owner may rely on it, as known at `now`. A lease that the sidecar renews is valid for at most one
-    /// ttl ahead, even if its hold lasts longer, but never for less than its owner was promised.
+    /// Returns the instant until which the owner may rely on the lease, as known at `now`.
+    ///
+    /// An automatically renewed lease is valid for at most one ttl ahead, even if the hold lasts
+    /// longer. The result is never later than the hold's deadline, and otherwise never earlier than
+    /// the reported expiry.
     pub(super) fn deadline(&self, now: Instant, hold: Deadline) -> Deadline {
         let mut end = self.end();
         if self.own.is_none() {
@@ -128,13 +142,14 @@ impl Lease {
         Deadline::at(end.max(self.promised_until).min(hold.instant()))
     }
 
-    /// Notes that its owner received `until` as the expiry.
+    /// Records that `until` was reported to the owner as the lease's expiry.
     pub(super) fn promise(&mut self, until: Instant) {
         self.promised_until = self.promised_until.max(until);
     }
 
-    /// When the key may be granted to another after the lease ended at `now` without its owner's action. An owner on a
-    /// stream is notified and has its notice. Any other relies on the latest expiry that it received.
+    /// Returns how long the key must stay reserved if the sidecar ends this lease at `now`. An
+    /// owner with an open stream is notified, and needs only its notice. Any other owner relies on
+    /// the reported expiry.
     pub(super) fn stands_until(&self, now: Instant) -> Instant {
         if self.is_attached {
             self.promised_until.min(now.saturating_add(self.notice))
@@ -147,17 +162,20 @@ impl Lease {
         self.notice = self.notice.max(notice);
     }
 
-    /// Whether a stream reports the end, and its owner stops so soon that a sidecar that ends can wait for it.
+    /// Returns whether the owner can be notified on a stream and needs only the default notice,
+    /// which is short enough to wait for during a shutdown.
     pub(super) fn ends_promptly(&self) -> bool {
         self.is_attached && self.notice == NOTICE
     }
 
-    /// Why it has ended at `now`; `None` if it has not.
+    /// Returns the reason why the lease has ended by `now`, or `None` if it has not.
     pub(super) fn end_reason(&self, now: Instant) -> Option<LossReason> {
         let (end, reason) = self.own_end();
         (now >= end).then_some(reason)
     }
 
+    /// Records that the owner is alive, which restarts the idle limit and cancels the orphan
+    /// deadline.
     pub(super) fn sign_of_life(&mut self, now: Instant) {
         self.last_sign = now;
         self.lapse = None;
@@ -168,8 +186,9 @@ impl Lease {
         self.sign_of_life(now);
     }
 
-    /// Notes that its owner has probably died, at `since` at the latest. The lease ends one ttl from now, but not before
-    /// an expiry that the owner received. A later call shows that the owner is alive.
+    /// Records that the owner has probably died, no later than `since`. The lease then ends one ttl
+    /// from now, but not before its reported expiry. Any activity after `since` shows that the
+    /// owner is alive, and cancels this.
     pub(super) fn orphaned(&mut self, now: Instant, since: Instant) {
         let is_renewed_for_it = self.own.is_none() && !self.is_attached && !self.is_bound;
         if is_renewed_for_it && self.lapse.is_none() && self.last_sign <= since {
@@ -178,25 +197,26 @@ impl Lease {
         }
     }
 
-    /// Renews it for its owner, under the current terms.
-    pub(super) fn renew(&mut self, now: Instant, ttl: Option<Ttl>, terms: Arc<SlotConfig>) {
+    /// Applies a renewal by the owner, and switches the lease to the current configuration.
+    pub(super) fn renew(&mut self, now: Instant, ttl: Option<Ttl>, config: Arc<SlotConfig>) {
         self.ttl = ttl.unwrap_or(self.ttl);
-        self.terms = terms;
+        self.terms = config;
         self.sign_of_life(now);
+
         if let Some(own) = &mut self.own {
-            // A smaller ttl does not shorten the lease, because the owner may miss the answer and rely on the earlier
-            // one.
+            // A shorter ttl does not shorten the lease, because the owner may miss this response
+            // and keep relying on the previous one.
             *own = (*own).max(Deadline::after(now, self.ttl));
         }
     }
 
-    /// The time for which the key is not granted after the lease ended without a release.
+    /// Returns how long the key stays closed if this lease ends without a release.
     pub(super) fn lock_delay(&self) -> Duration {
         self.terms.lock_delay
     }
 }
 
-/// The leases of one hold: one, or several in shared mode.
+/// The leases of one hold. There can be more than one only in shared mode.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Leases(Vec<Lease>);
 
@@ -218,7 +238,7 @@ impl Leases {
         Some(self.0.swap_remove(index))
     }
 
-    /// Removes a lease that has ended at `now`.
+    /// Removes and returns one lease that has ended by `now`, with the reason.
     pub(super) fn pop_ended(&mut self, now: Instant) -> Option<(Lease, LossReason)> {
         let (index, reason) = self
             .0
@@ -236,12 +256,12 @@ impl Leases {
         self.0.iter()
     }
 
-    /// When the next lease ends, if the hold lasts that long.
+    /// Returns when the first lease will end, assuming that the hold lasts that long.
     pub(super) fn next_end(&self) -> Option<Instant> {
         self.0.iter().map(Lease::end).min()
     }
 
-    /// When the last lease ends, if the hold lasts that long.
+    /// Returns when the last lease will end, assuming that the hold lasts that long.
     pub(super) fn last_end(&self) -> Option<Instant> {
         self.0.iter().map(Lease::end).max()
     }

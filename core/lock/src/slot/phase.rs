@@ -1,4 +1,4 @@
-//! The state of a slot at the backend.
+//! What a slot has at the backend: nothing, a pending attempt, or a hold.
 
 use std::time::Duration;
 
@@ -10,103 +10,121 @@ use crate::{
     token::{BackendToken, FencingToken},
 };
 
-/// The state of a slot at the backend.
+/// The state of a slot with respect to the backend.
 #[derive(Clone, Debug)]
 pub(super) enum Phase {
-    /// The slot has neither a hold nor a place in the queue.
+    /// The slot has neither a hold nor a queue entry.
     Free {
-        /// The earliest time of the next attempt, after one that failed.
+        /// The earliest time for the next attempt, if the previous one failed.
         retry_at: Option<Instant>,
     },
     /// An acquire is in flight.
     Asking(AttemptState),
-    /// The attempt has a place in the queue, or an unknown outcome: it may have been granted.
+    /// The attempt is waiting to repeat its acquire. Either it has a queue entry, or its last
+    /// acquire failed and it may have been granted.
     Waiting {
         attempt: AttemptState,
-        /// When to ask again at the latest.
+        /// When to repeat the acquire if no hint arrives first.
         ask_at: Instant,
-        /// The number of places ahead, as the backend last reported.
+        /// The number of queue entries ahead of this one, as last reported by the backend.
         ahead: Option<u32>,
     },
     /// The slot has a hold, valid until its deadline.
     Holding(Hold),
-    /// A release is in flight, with the next attempt in the same call.
+    /// A release is in flight.
     Releasing {
+        /// The attempt whose hold is being released.
         hold: AttemptState,
+        /// The attempt for the next local waiter, if the same call includes its acquire.
         next: Option<AttemptState>,
     },
-    /// An attempt may have left a hold or a place at the backend, which must be removed.
+    /// An attempt may have left a hold or a queue entry at the backend, which the slot is removing.
     Abandoning {
         attempt: AttemptState,
-        /// The instant after which no effect of the attempt remains.
+        /// When to stop calling the backend, because all effects of the attempt have expired by
+        /// then.
         until: Instant,
-        /// When to call the backend (again).
+        /// When to send the next abandon call.
         ask_at: Instant,
+        /// The number of abandon calls that failed or returned `Unsettled`.
         failures: u32,
-        /// An attempt that may have a place in the queue, to continue with afterwards.
+        /// The attempt to resume afterwards. It may already have a queue entry.
         then: Option<AttemptState>,
     },
 }
 
-/// How long a try-lock waits for a hold in its way, whose release may not have reached the server yet. It waits for two round trips
-/// if they take longer.
+/// How long a try-lock waits for a conflicting hold, whose release may not have reached the server
+/// yet. If two round trips take longer than this, it waits that long instead.
 pub(super) const LOOK: Duration = Duration::from_millis(10);
-/// How long it waits if the hold may be idle, so that its sidecar can release it. Law 10 allows twice this time. The hand-over
-/// takes five round trips, so where calls are slow, it waits for [`HAND_OVER`] of them, up to [`MAX_IDLE_LOOK`].
+
+/// The minimum time that a try-lock waits for a conflicting hold that may be idle, so that the
+/// other sidecar can release it. The Prompt release invariant allows twice this time.
 pub(super) const IDLE_LOOK: Duration = Duration::from_millis(50);
+
+/// How many round trips a try-lock waits for a hold that may be idle, if that is longer than
+/// [`IDLE_HOLD_GRACE`]. The handover itself takes five.
 pub(super) const HAND_OVER: u32 = 8;
+
+/// The maximum time that a try-lock waits for a hold that may be idle.
 pub(super) const MAX_IDLE_LOOK: Duration = Duration::from_millis(500);
 
-/// An attempt to acquire the key, under one id.
+/// An attempt to acquire the key. All of its backend calls use the same id.
 #[derive(Clone, Debug)]
 pub(super) struct AttemptState {
     pub(super) id: HoldId,
     pub(super) mode: LockMode,
-    /// The ttl of its calls. It never decreases, because calls may arrive out of order, and the last to arrive must not
-    /// shorten the hold.
+    /// The ttl sent with each call. It never decreases, because calls may arrive out of order and a
+    /// late one must not shorten the hold.
     pub(super) ttl: Ttl,
     pub(super) owner: Owner,
-    /// When the waiter that it is for arrived. Its place in the queue counts from then.
+    /// When the attempt's waiter arrived. The queue entry is backdated to this instant.
     pub(super) arrived: Instant,
-    /// `Fifo` whatever the policy says if it follows a hold that was released for older waiters of other sidecars.
+    /// The policy's order, with one exception: after the slot has released a hold for a remote
+    /// waiter, the next attempt uses `Fifo`, so that it cannot overtake that waiter.
     pub(super) order: QueueOrder,
-    /// Whether one of its calls asked for a place in the queue.
+    /// Whether the attempt requests a queue entry. Once set, this stays set.
     pub(super) is_placed: bool,
-    /// Whether the hold may be kept without a lease, because this sidecar used the key just before, and no other did since.
+    /// Whether the hold may be retained: this sidecar used the key recently, and no other sidecar
+    /// has used it since.
     pub(super) may_idle: bool,
-    /// How long that place lasts at most after the call.
+    /// How long the queue entry lasts after each call.
     pub(super) keep: Duration,
-    /// When its last call began.
+    /// When the attempt's last acquire or renewal started.
     pub(super) called: Instant,
-    /// The number of that call among the attempt's acquires.
+    /// The sequence number of the last acquire, counted from 0.
     pub(super) request: u32,
-    /// When the first call began that may have been granted. The token was assigned no earlier.
+    /// The start of the earliest acquire that may have been granted. The token cannot have been
+    /// assigned before this instant.
     pub(super) first_called: Instant,
-    /// Its calls in a row that did not end in a grant.
+    /// The number of consecutive acquires that failed or found the key busy.
     pub(super) failures: u32,
-    /// Whether the answer to one of its acquires never arrived. That acquire may still reach the backend, and must then
-    /// find the attempt abandoned.
+    /// Whether any acquire ended with an unknown outcome. That request may still reach the backend,
+    /// so the attempt must end with an abandon call instead of a plain release.
     pub(super) has_unanswered_acquire: bool,
-    /// The end of the `minHold` of its hold's last lease.
+    /// When the `minHold` of the hold's last lease ends.
     pub(super) rests_until: Instant,
 }
 
 impl AttemptState {
-    /// The instant after which nothing of it is left at the backend. A call without an answer may arrive as late as its
-    /// ttl allows, and then acquire or extend the hold for another ttl. A place may be granted the key until it ends.
+    /// Returns the instant by which every effect of this attempt has expired at the backend.
+    ///
+    /// An unanswered call may arrive up to one ttl late, and a queue entry may be granted the key
+    /// until the entry expires. In both cases the resulting hold lasts for another ttl.
     pub(super) fn gone_at(&self) -> Instant {
         let ttl = self.ttl.as_duration();
         self.called.saturating_add(ttl.max(self.keep) + ttl)
     }
 
-    /// Abandons it, from now on until no effect of it can remain.
+    /// Returns the phase that abandons this attempt immediately, and then resumes `next`.
     pub(super) fn abandoned(self, now: Instant, then: Option<Self>) -> Phase {
         self.abandoned_at(now, then)
     }
 
-    /// Abandons it, with the first call at `ask_at`, but not within its `minHold`.
+    /// Returns the phase that abandons this attempt, and then resumes `next`. The first call is
+    /// sent at `next_call_at` or at the end of `minHold`, whichever is later.
     pub(super) fn abandoned_at(self, ask_at: Instant, then: Option<Self>) -> Phase {
-        let (until, ask_at) = (self.gone_at(), ask_at.max(self.rests_until));
+        let until = self.gone_at();
+        let ask_at = ask_at.max(self.rests_until);
         Phase::Abandoning {
             attempt: self,
             until,
@@ -117,39 +135,42 @@ impl AttemptState {
     }
 }
 
-/// A hold of this slot.
+/// This sidecar's ownership of the key at the backend.
 #[derive(Clone, Debug)]
 pub(super) struct Hold {
-    /// The attempt that acquired it.
+    /// The attempt that acquired the hold.
     pub(super) attempt: AttemptState,
     pub(super) token: BackendToken,
     pub(super) session: u64,
     pub(super) deadline: Deadline,
     /// The ttl of the last successful acquire or renewal.
     pub(super) ttl: Ttl,
-    /// How long that call extended the hold: the ttl, or less if the server keeps it for a shorter time.
+    /// How long the server keeps the hold after that call. This is `ttl`, unless the server
+    /// reported a shorter time.
     pub(super) kept: Duration,
+    /// The number of leases that were granted under the current token.
     pub(super) served: u16,
     /// The number of leases granted while a remote waiter was waiting.
     pub(super) passes: u8,
+    /// Whether the leases are reported as uncertain, because a renewal failed or the session ended.
     pub(super) is_uncertain: bool,
-    /// When there was last a reason to doubt that the backend still has the hold. A renewal that began later confirms
-    /// it.
+    /// The time of the last event after which the backend may have lost the hold. A successful
+    /// renewal that started no earlier clears it.
     pub(super) doubted: Option<Instant>,
-    /// When the first call began that may have assigned the token. A shared lease that was requested later needs a new
-    /// token, because other sidecars may have been granted larger ones since.
+    /// The start of the earliest call that may have assigned the token. A shared lease that was
+    /// requested later needs a new token, because other sidecars may have been granted larger ones
+    /// since.
     pub(super) token_since: Instant,
-    /// Whether the renewal in flight asks for a new token.
+    /// Whether the renewal in flight requests a new token.
     pub(super) is_token_awaited: bool,
     pub(super) renew_at: Instant,
     pub(super) renew_failures: u32,
-    /// The renewals whose answer never arrived. They may still reach the backend and extend the hold, also after a later
-    /// one was answered.
+    /// The number of renewals that ended with an unknown outcome. They may still reach the backend
+    /// and extend the hold, even after a later renewal has completed.
     pub(super) unanswered_renewals: u32,
-    /// Since when it has no lease.
+    /// When the last lease ended, or when the hold was acquired if no lease has ended yet.
     pub(super) idle_since: Instant,
-    /// Whether it is kept while it has no lease: this sidecar used the key again soon, and no other sidecar wanted it
-    /// in between.
+    /// Whether the hold is kept after its last lease ends (rule: Retention).
     pub(super) is_retained: bool,
 }
 
@@ -162,6 +183,7 @@ impl Hold {
             valid_for,
             wanted: _,
         } = granted;
+
         Self {
             deadline: Deadline::within(attempt.called, attempt.ttl, valid_for),
             ttl: attempt.ttl,
@@ -183,93 +205,108 @@ impl Hold {
         }
     }
 
-    /// The token of the next lease; `None` if all are used.
+    /// Returns the fencing token for the next lease, or `None` if the hold has used all of its
+    /// tokens.
     pub(super) fn next_token(&self) -> Option<FencingToken> {
         self.token.lease(self.served)
     }
 
-    /// Applies a successful renewal that began at `called`, with the new token if one was requested. The server keeps
-    /// the hold for `valid_for`, as in [`HoldGrant::valid_for`].
+    /// Applies a successful renewal that started at `started_at`. `token` is the new token, if the
+    /// backend assigned one. For `valid_for`, see [`HoldGrant::valid_for`].
     pub(super) fn extended(
         &mut self,
         called: Instant,
         token: Option<BackendToken>,
         valid_for: Option<Duration>,
     ) {
-        // A renewal that other holds share may be older than the last call for this one.
+        // The deadline never moves back: the renewal may rely on a shared heartbeat that is older
+        // than this hold's previous call.
         let deadline = Deadline::within(called, self.attempt.ttl, valid_for);
         self.deadline = self.deadline.max(deadline);
         self.ttl = self.attempt.ttl;
         self.kept = kept(self.attempt.ttl, valid_for);
         self.renew_at = renewal(self.attempt.id, called, self.kept);
         self.renew_failures = 0;
+
+        // A renewal cannot confirm the hold if it started before the hold became unconfirmed. In
+        // that case another renewal is due immediately.
         self.doubted = self.doubted.filter(|since| *since > called);
         self.renew_at = self.doubted.unwrap_or(self.renew_at);
         self.is_uncertain &= self.doubted.is_some();
+
         if let Some(token) = token {
             self.token = token;
             self.served = 0;
         }
         if token.is_some() || std::mem::take(&mut self.is_token_awaited) {
-            // A backend that returns no new token does not order shared tokens across sidecars, so the old one remains
-            // good.
+            // If a token was requested but none was returned, the backend does not order shared
+            // tokens across sidecars, and the old token remains usable.
             self.token_since = called;
         }
     }
 
-    /// Notes an event at `now` after which the backend may no longer have the hold.
+    /// Records that the backend may have lost the hold, and schedules an immediate renewal.
     pub(super) fn doubt(&mut self, now: Instant) {
         self.doubted = Some(now);
         self.renew_at = now;
     }
 
-    /// Whether a lease that was requested at `arrived` needs a new token first.
+    /// Returns whether the hold needs a new token before it can serve a waiter that arrived at
+    /// `arrived_at` (rule: Tokens).
     pub(super) fn is_token_old(&self, arrived: Instant) -> bool {
         self.attempt.mode == LockMode::Shared && arrived > self.token_since
     }
 
-    /// The part of `ttl` that a renewal can bring.
+    /// Returns the longest validity that a renewal can give to a lease with this `ttl`.
     pub(super) fn reach(&self, ttl: Ttl) -> Duration {
         Deadline::validity(ttl).min(self.kept)
     }
 
-    /// Whether a lease of `ttl` can start without a renewal: at least half of what a renewal brings must be left.
+    /// Returns whether a lease with this `ttl` can be granted without renewing the hold first. The
+    /// hold's ttl must be at least as long, and at least half of [`Hold::max_validity`] must
+    /// remain.
     pub(super) fn is_fresh_for(&self, now: Instant, ttl: Ttl) -> bool {
         self.ttl >= ttl && self.deadline.remaining(now) >= self.reach(ttl) / 2
     }
 
-    /// Whether less than an eighth of its time is left. A renewal might then be answered after the deadline, when the
-    /// local waiters would have neither the hold nor a place in the queue.
+    /// Returns whether less than an eighth of the hold's validity remains. A renewal might then
+    /// complete after the deadline, which would leave the local waiters with neither a hold nor a
+    /// queue entry.
     pub(super) fn is_ending(&self, now: Instant) -> bool {
         self.deadline.remaining(now) < self.reach(self.attempt.ttl) / 8
     }
 }
 
-/// When to renew a hold that the server keeps for `kept` after `called`: after almost a third of that time.
+/// Returns when to renew a hold: slightly less than a third of `server_ttl` after `started_at`.
 ///
-/// The instants of a process are multiples of a power of two, at most 1/32 of that time, so holds of similar ttls are renewed
-/// together. Each process has its own phase, because the sidecars of a machine share a clock.
+/// The result is rounded down to a grid, so that holds with similar ttls are renewed together. The
+/// grid's step is a power of two in milliseconds, at most 1/32 of `server_ttl`. Each process shifts
+/// the grid by its own offset, because all sidecars on a machine share one clock and would
+/// otherwise renew at the same time.
 fn renewal(hold: HoldId, called: Instant, kept: Duration) -> Instant {
     let most = u64::try_from(kept.as_millis() / 32).unwrap_or(u64::MAX);
     let grain = most.checked_ilog2().map_or(0, |bits| 1 << bits);
     let phase = hold.process() % grain.max(1);
+
     called
         .saturating_add(kept / 3)
         .round_down(Duration::from_millis(grain), Duration::from_millis(phase))
 }
 
-/// How long the server keeps a hold, at most its ttl.
+/// Returns how long the server keeps a hold: `valid_for` if it reported one, but at most `ttl`.
 fn kept(ttl: Ttl, valid_for: Option<Duration>) -> Duration {
-    valid_for.map_or(ttl.as_duration(), |kept| kept.min(ttl.as_duration()))
+    valid_for.map_or(ttl.as_duration(), |valid_for| {
+        valid_for.min(ttl.as_duration())
+    })
 }
 
-/// The oldest waiter of another sidecar that this one knows of.
+/// The oldest waiter of another sidecar that this slot knows about.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Remote {
     pub(super) mode: LockMode,
-    /// When it arrived, on this machine's clock.
+    /// When the waiter arrived, converted to this machine's clock.
     pub(super) since: Instant,
-    /// When this sidecar learned of it.
+    /// When this sidecar last learned that a remote waiter exists.
     pub(super) noted: Instant,
 }
 
@@ -282,9 +319,11 @@ impl Remote {
         }
     }
 
-    /// Creates it from the answer to a call that began at `called`. The backend measured the age at some moment after
-    /// that. The earliest moment counts, because a later one would let younger local waiters overtake; if the order is
-    /// in doubt, the backend decides.
+    /// Creates the state from the response to a call that started at `started_at`.
+    ///
+    /// The backend measured the waiter's age at some point during the call. This assumes the
+    /// earliest such point, because a later one could let younger local waiters overtake. If the
+    /// order is unclear, the slot thus yields and lets the backend decide.
     pub(super) fn answered(now: Instant, called: Instant, wanted: RemoteWaiter) -> Self {
         Self {
             noted: now,
@@ -298,10 +337,12 @@ mod tests {
     use super::*;
     use crate::name::HoldIdGenerator;
 
-    /// The number of instants at which a process renews holds that it acquired within `span`, one each millisecond.
+    /// Simulates one acquire per millisecond for `span_ms`, and returns the number of distinct
+    /// instants at which those holds are renewed.
     fn renewals(process: u64, kept: Duration, span: u64) -> usize {
         let mut ids = HoldIdGenerator::new(process, 1);
         let mut instants = std::collections::BTreeSet::new();
+
         for millis in 0..span {
             let called = Instant::from_nanos(77_777_777_777 + millis * 1_000_000);
             let at = renewal(ids.next_id(), called, kept);
@@ -312,6 +353,7 @@ mod tests {
             );
             instants.insert(at);
         }
+
         instants.len()
     }
 

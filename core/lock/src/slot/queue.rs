@@ -12,7 +12,8 @@ use crate::{
     time::{Instant, Ttl},
 };
 
-/// A waiting caller. The record is small because there may be tens of thousands; a test checks its size.
+/// A caller that is waiting for a lease. There may be tens of thousands, so a test keeps this
+/// struct small.
 #[derive(Clone, Debug)]
 pub(super) struct Waiter {
     pub(super) id: WaiterId,
@@ -24,7 +25,7 @@ pub(super) struct Waiter {
     pub(super) mode: LockMode,
     pub(super) renew: RenewMode,
     pub(super) is_attached: bool,
-    /// Whether it does not wait.
+    /// Whether the caller had no time to wait when it arrived.
     pub(super) is_try: bool,
 }
 
@@ -41,6 +42,7 @@ impl Waiter {
             owner,
             may_retain: _,
         } = acquire;
+
         Self {
             id: waiter,
             arrived: now,
@@ -55,21 +57,21 @@ impl Waiter {
         }
     }
 
-    /// Whether it has time left to wait. A try-lock never has.
+    /// Returns whether the waiter has time left to wait, which is never true of a try-lock.
     pub(super) fn can_wait(&self, now: Instant) -> bool {
         self.wait_until > now
     }
 }
 
-/// The waiters, by arrival and by timeout.
+/// The waiters in order of arrival, with indexes to find the next one that times out.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Queue {
-    // Ids increase with arrival, so the queue is sorted by id. A waiter that leaves moves those behind or before it, so they are
-    // boxed: 10,000 of them cost less than a microsecond.
+    /// Sorted by id, because ids increase with arrival. Removing a waiter shifts its neighbors, so
+    /// the waiters are boxed: shifting 10,000 pointers takes less than a microsecond.
     waiters: VecDeque<Box<Waiter>>,
-    /// When those that wait give up.
+    /// The waiters that are not try-locks, ordered by the time at which they time out.
     ends: BTreeSet<(Instant, WaiterId)>,
-    /// When the try-locks arrived.
+    /// The try-locks, ordered by arrival.
     tries: BTreeSet<(Instant, WaiterId)>,
 }
 
@@ -77,8 +79,9 @@ impl Queue {
     pub(super) fn push(&mut self, waiter: Waiter) {
         debug_assert!(
             self.waiters.back().is_none_or(|last| last.id < waiter.id),
-            "ids increase"
+            "waiter ids must increase"
         );
+
         if waiter.is_try {
             self.tries.insert((waiter.arrived, waiter.id));
         } else {
@@ -99,7 +102,8 @@ impl Queue {
         self.waiters.front().map(|waiter| &**waiter)
     }
 
-    /// The first waiter that has time left. Only few are before it, because the next answer refuses them.
+    /// Returns the first waiter that has time left to wait. The scan is short, because the waiters
+    /// before it are refused as soon as the backend responds.
     pub(super) fn first_that_can_wait(&self, now: Instant) -> Option<&Waiter> {
         let mut waiters = self.waiters.iter().map(|waiter| &**waiter);
         waiters.find(|waiter| waiter.can_wait(now))
@@ -117,7 +121,8 @@ impl Queue {
         Some(*waiter)
     }
 
-    /// Removes a waiter that has timed out at `now`, or a try-lock that arrived at least `look` before.
+    /// Removes and returns a try-lock whose grace period is over at `now`, or else a waiter that
+    /// has timed out.
     pub(super) fn pop_timed_out(&mut self, now: Instant, look: Duration) -> Option<Waiter> {
         let tried = self.next_look(look).filter(|end| *end <= now);
         let (_, id) = match tried {
@@ -127,24 +132,24 @@ impl Queue {
         self.remove(id)
     }
 
-    /// When the next waiter times out, if try-locks wait for `look`.
+    /// Returns when the next waiter times out. Try-locks time out `grace` after their arrival.
     pub(super) fn next_end(&self, look: Duration) -> Option<Instant> {
         let ends = self.ends.first().map(|(end, _)| *end);
         ends.into_iter().chain(self.next_look(look)).min()
     }
 
-    /// When `look` has passed since the first try-lock arrived.
+    /// Returns when the grace period of the oldest try-lock ends.
     pub(super) fn next_look(&self, look: Duration) -> Option<Instant> {
         let (arrived, _) = self.tries.first()?;
         Some(arrived.saturating_add(look))
     }
 
-    /// When the last waiter arrived.
+    /// Returns when the newest waiter arrived.
     pub(super) fn last_arrival(&self) -> Option<Instant> {
         self.waiters.back().map(|waiter| waiter.arrived)
     }
 
-    /// The number of waiters ahead.
+    /// Returns the number of waiters ahead of this one, or `None` if it is not in the queue.
     pub(super) fn position(&self, id: WaiterId) -> Option<usize> {
         self.waiters
             .binary_search_by_key(&id, |waiter| waiter.id)
@@ -166,8 +171,8 @@ mod tests {
 
     #[test]
     fn a_waiter_is_a_small_record() {
-        // A waiter may cost at most 128 bytes beside its connection. Its entry in `ends` counts twice, because the
-        // nodes of the tree may be half empty.
+        // A waiter may use at most 128 bytes in addition to its connection. Its entry in `timeouts`
+        // counts twice, because the nodes of a B-tree may be half empty.
         let place = size_of::<Box<Waiter>>() + 2 * size_of::<(Instant, WaiterId)>();
         assert!(size_of::<Waiter>() + place <= 128);
     }
@@ -193,11 +198,13 @@ mod tests {
         for (id, end) in [(1, 50), (2, 10), (5, 30)] {
             queue.push(waiter(id, end));
         }
+
         assert_eq!(queue.position(WaiterId(5)), Some(2));
         assert_eq!(
             queue.next_end(Duration::ZERO),
             Some(Instant::from_nanos(10))
         );
+
         assert_eq!(
             queue
                 .pop_timed_out(Instant::from_nanos(9), Duration::ZERO)
@@ -210,12 +217,14 @@ mod tests {
                 .map(|waiter| waiter.id),
             Some(WaiterId(2))
         );
+
         assert_eq!(queue.pop().map(|waiter| waiter.id), Some(WaiterId(1)));
         assert_eq!(queue.remove(WaiterId(1)).map(|waiter| waiter.id), None);
         assert_eq!(
             queue.remove(WaiterId(5)).map(|waiter| waiter.id),
             Some(WaiterId(5))
         );
+
         assert!(queue.is_empty() && queue.next_end(Duration::ZERO).is_none());
         assert_eq!(queue.len(), 0);
     }

@@ -1,29 +1,38 @@
-//! Whether it pays to keep holds idle, judged over all keys of a policy.
+//! Decides whether retaining idle holds is worthwhile, across all keys of a policy.
 //!
-//! A kept hold that serves another lease saves two calls. One that another sidecar wants costs that sidecar a hand-over instead of
-//! one call. A slot lives too briefly to learn which is more frequent, so its driver counts for all of them.
+//! A retained hold that serves another lease saves two backend calls. If another sidecar wants the
+//! key instead, that sidecar needs a handover where one call would have been enough. A slot is too
+//! short-lived to learn which case is more common, so the driver keeps one set of statistics for
+//! all slots of a policy.
 
-/// By how much the holds that were wanted must outnumber those that were reused.
+/// Retention is disabled once the holds wanted by other sidecars outnumber the reused ones by this
+/// many.
 const LIMIT: u8 = 16;
-/// Beyond the limit one acquire in this many may still keep its hold, so that a change of the load is noticed.
+
+/// While retention is disabled, one in this many acquires may still retain its hold, so that a
+/// change in the workload is detected.
 const SAMPLE: u8 = 16;
 
-/// The balance of the holds that were kept idle: see [`Action::RetentionEnded`](super::Action::RetentionEnded).
+/// Tracks how often retained holds are reused and how often another sidecar wants them. The driver
+/// feeds it from [`super::SlotAction::RetentionEnded`].
 #[derive(Clone, Copy, Debug, Default)]
 pub struct RetentionStats {
-    /// At most twice [`LIMIT`], so that old losses are soon made up for.
+    /// The number of holds wanted by other sidecars minus the number reused. It is capped at twice
+    /// [`LOSS_THRESHOLD`], so that retention resumes soon after the workload changes.
     losses: u8,
+    /// The number of acquires, modulo [`SAMPLE_INTERVAL`].
     acquires: u8,
 }
 
 impl RetentionStats {
-    /// Counts a hold that is no longer idle.
+    /// Records whether a retained hold was reused locally or wanted by another sidecar.
     pub fn count(&mut self, is_reused: bool) {
         let change = if is_reused { -1 } else { 1 };
         self.losses = self.losses.saturating_add_signed(change).min(2 * LIMIT);
     }
 
-    /// The next acquire's [`may_retain`](super::NewWaiter::may_retain).
+    /// Counts an acquire, and returns the value for its
+    /// [`may_retain`](super::NewWaiter::may_retain).
     pub fn admits(&mut self) -> bool {
         self.acquires = (self.acquires + 1) % SAMPLE;
         self.losses < LIMIT || self.acquires == 0

@@ -1,4 +1,4 @@
-//! Granting leases from a hold, and renewing and releasing it.
+//! Grants leases from a hold, and decides when to renew or release the hold.
 
 use std::{sync::Arc, time::Duration};
 
@@ -18,32 +18,39 @@ use crate::{
     token::FencingToken,
 };
 
-/// Holds whose retention ends at about the same time are released together, so that their releases share a write to the
-/// server and one turn of the event loop.
+/// The end of retention is rounded up to a multiple of this. Holds that become idle at about the
+/// same time are then released together, in one write to the server and one iteration of the event
+/// loop.
 const RETAIN_GRAIN: Duration = Duration::from_millis(8);
 
-/// Whether a waiter can get a lease from the hold.
+/// Whether the current hold can serve a waiter.
 pub(super) enum Admission {
-    /// Yes, with this token.
+    /// The waiter can be granted a lease with this token.
     Granted(FencingToken),
-    /// Not before a lease or the lock delay ends.
+    /// The waiter must wait for a lease, a reservation or the lock delay to end.
     Blocked,
-    /// Not before the hold is renewed.
+    /// The hold must be renewed first.
     NeedsRenewal,
-    /// Not from this hold: it must be released, and the key acquired again.
+    /// This hold cannot serve the waiter. It must be released, and the key acquired again.
     Elsewhere,
 }
 
 impl Slot {
+    /// Decides whether `hold` can serve `waiter` at `now`.
     pub(super) fn admit(&self, now: Instant, hold: &Hold, waiter: &Waiter) -> Admission {
         if self.draining.is_some() || self.quiet_until.is_some_and(|quiet| now < quiet) {
             return Admission::Blocked;
         }
-        // An owner that does not know of its lease's end may still rely on it, so the hold counts as in use.
+
+        // A reserved hold counts as in use, because an owner may not know yet that its lease has
+        // ended.
         let is_free = self.leases.is_empty() && now >= self.reserved_until;
         if is_free && self.is_confirming() {
             return Admission::NeedsRenewal;
         }
+
+        // The hold cannot serve the waiter if the modes differ, if a remote waiter goes first, or
+        // if it has run out of tokens.
         let must_change = hold.attempt.mode != waiter.mode || self.must_yield(hold, waiter);
         let token = hold.next_token().filter(|_| !must_change);
         let Some(token) = token else {
@@ -56,8 +63,9 @@ impl Slot {
         if !is_free && !waiter.mode.is_compatible(hold.attempt.mode) {
             return Admission::Blocked;
         }
+
         if hold.doubted.is_some() {
-            // The server may have lost the hold, so it must be confirmed or acquired again first.
+            // The server may have lost the hold, so it must be acquired again or confirmed first.
             return if is_free {
                 Admission::Elsewhere
             } else {
@@ -74,13 +82,17 @@ impl Slot {
                 Admission::NeedsRenewal
             };
         }
+
         Admission::Granted(token)
     }
 
-    /// Takes a hold that the backend granted to the slot's place in the queue.
+    /// Handles the backend's notification that it has handed the key over to this slot's queue
+    /// entry.
     ///
-    /// The backend had answered `request` and no later one, so the hold lasts for at least the ttl from the instant before
-    /// that request. If there was a later one, or little time is left, another request reads the hold back.
+    /// `sequence` identifies the last request that the backend had processed. The hold lasts at
+    /// least one ttl from the start of that request, so the slot can use it without another call.
+    /// If the slot has sent a later request, or little time remains, the notification counts only
+    /// as a hint, and another acquire fetches the hold.
     pub(super) fn granted(&mut self, now: Instant, id: HoldId, request: u32, granted: HoldGrant) {
         let attempt = match &self.phase {
             Phase::Asking(attempt) | Phase::Waiting { attempt, .. } => attempt,
@@ -91,9 +103,10 @@ impl Slot {
             Phase::Free { .. } | Phase::Holding(_) => return,
         };
         if attempt.id != id {
-            // It is a copy, or the attempt is being abandoned.
+            // The event is a duplicate, or its attempt is being abandoned.
             return;
         }
+
         self.turn = true;
         let is_waiting = matches!(self.phase, Phase::Waiting { .. }) && self.call.is_none();
         if !is_waiting || attempt.request != request || attempt.has_unanswered_acquire {
@@ -103,12 +116,15 @@ impl Slot {
         if !hold.is_fresh_for(now, attempt.ttl) {
             return;
         }
-        // The backend preferred this attempt's waiter, so the other one is not older.
+
+        // The backend granted the key to this attempt first, so the remote waiter cannot be older
+        // than the local one.
         self.remote = granted.wanted.map(|wanted| {
             let remote = Remote::new(now, wanted.mode, wanted.age);
             let since = remote.since.max(attempt.arrived);
             Remote { since, ..remote }
         });
+
         self.turn = false;
         self.last_busy = None;
         self.last_error = None;
@@ -116,7 +132,7 @@ impl Slot {
         self.phase = Phase::Holding(hold);
     }
 
-    /// Whether a waiter of another sidecar goes before this one.
+    /// Returns whether a remote waiter must get the key before this local waiter.
     fn must_yield(&self, hold: &Hold, waiter: &Waiter) -> bool {
         self.remote_in_the_way(hold)
             .is_some_and(|since| match self.terms.order {
@@ -125,7 +141,7 @@ impl Slot {
             })
     }
 
-    /// Since when another sidecar waits in a mode that conflicts with the hold.
+    /// Returns when the remote waiter arrived, if there is one whose mode conflicts with the hold.
     pub(super) fn remote_in_the_way(&self, hold: &Hold) -> Option<Instant> {
         let remote = self
             .remote
@@ -146,6 +162,7 @@ impl Slot {
         let Phase::Holding(hold) = &mut self.phase else {
             return;
         };
+
         hold.served += 1;
         self.last_token = Some(hold.token);
         hold.is_retained = is_again && hold.attempt.may_idle;
@@ -155,10 +172,12 @@ impl Slot {
             0
         };
         hold.attempt.owner = waiter.owner.clone();
+
         self.leases_made += 1;
         let lease = LeaseRef(self.leases_made);
-        let (id, waited) = (waiter.id, now.saturating_since(waiter.arrived));
-        let mut lease = Lease::granted(now, lease, token, waiter, Arc::clone(&self.terms));
+        let id = waiter.id;
+        let waited = now.saturating_since(waiter.arrived);
+        let mut lease = Lease::new(now, lease, token, waiter, Arc::clone(&self.terms));
         let grant = LeaseGrant {
             lease: lease.id,
             token,
@@ -167,16 +186,19 @@ impl Slot {
             deadline: lease.deadline(now, hold.deadline),
             waited,
         };
+
         lease.promise(grant.deadline.instant());
         self.leases.push(lease);
         actions.push(SlotAction::Grant { waiter: id, grant });
     }
 
-    /// Serves a waiter from the hold, releases it or renews it. Returns whether another step may follow.
+    /// Takes one step while the slot has a hold: grants a lease, releases the hold, or renews it.
+    /// Returns whether another step may be possible.
     pub(super) fn serve(&mut self, now: Instant, actions: &mut Vec<SlotAction>) -> bool {
         let Phase::Holding(hold) = &self.phase else {
             return false;
         };
+
         let admission = self.queue.front().map(|front| self.admit(now, hold, front));
         match admission {
             Some(Admission::Granted(token)) => {
@@ -191,6 +213,7 @@ impl Slot {
             }
             _ => {}
         }
+
         if self.call.is_some() {
             return false;
         }
@@ -198,17 +221,19 @@ impl Slot {
             self.release_hold(now, actions);
             return true;
         }
+
         let is_wanted = matches!(admission, Some(Admission::NeedsRenewal))
             || !self.renewals.is_empty()
             || self.is_confirming();
         let is_due = self.renew_due().is_some_and(|due| due <= now);
+        // After a failed renewal, even a requested one waits for the backoff.
         if is_due || (is_wanted && hold.renew_failures == 0) {
             self.renew_hold(now, actions);
         }
         false
     }
 
-    /// Whether a hold without leases must be released now.
+    /// Returns whether a hold without leases should be released now.
     fn is_release_due(&self, now: Instant, hold: &Hold) -> bool {
         if now < self.reserved_until || self.quiet_until.is_some_and(|quiet| now < quiet) {
             return false;
@@ -219,6 +244,7 @@ impl Slot {
         if !self.queue.is_empty() {
             return false;
         }
+
         hold.served == 0
             || !hold.is_retained
             || !self.confirms.is_empty()
@@ -226,7 +252,7 @@ impl Slot {
             || now >= self.retained_until(hold)
     }
 
-    /// Reports the fate of the hold if it is kept without a lease.
+    /// Emits [`SlotAction::RetentionEnded`] if the hold is currently retained without a lease.
     pub(super) fn report_kept(&self, is_reused: bool, actions: &mut Vec<SlotAction>) {
         if matches!(&self.phase, Phase::Holding(hold) if hold.is_retained && self.leases.is_empty())
         {
@@ -234,19 +260,20 @@ impl Slot {
         }
     }
 
-    /// Whether this sidecar used the key within `retain`, and no other is known to have held or wanted it since.
+    /// Returns whether this sidecar used the key within the last `retain`, and no other sidecar is
+    /// known to have held or wanted it since.
     pub(super) fn remembers_use(&self, now: Instant) -> bool {
         self.use_forgotten_at().is_some_and(|end| now < end)
     }
 
-    /// When the last use of the key no longer counts as recent.
+    /// Returns when the last use of the key stops counting as recent.
     pub(super) fn use_forgotten_at(&self) -> Option<Instant> {
         let used = self.used_at.filter(|_| self.draining.is_none())?;
         Some(used.saturating_add(self.terms.retain))
     }
 
-    /// Until when a hold without leases is kept: for `retain`, rounded up to the next [`RETAIN_GRAIN`] if that is short
-    /// beside it.
+    /// Returns when the retention of an idle hold ends: `retain` after it became idle, rounded up
+    /// to [`RETENTION_GRANULARITY`] unless `retain` is short.
     pub(super) fn retained_until(&self, hold: &Hold) -> Instant {
         let until = hold.idle_since.saturating_add(self.terms.retain);
         if self.terms.retain < 10 * RETAIN_GRAIN {
@@ -255,7 +282,8 @@ impl Slot {
         until.round_up(RETAIN_GRAIN)
     }
 
-    /// Until when the hold is needed.
+    /// Returns when the hold is no longer needed: at the end of its last lease or of its retention,
+    /// but not before the end of the lock delay.
     fn useful_until(&self, hold: &Hold) -> Instant {
         let leases = self
             .leases
@@ -264,39 +292,49 @@ impl Slot {
         leases.max(self.quiet_until.unwrap_or_default())
     }
 
-    /// When to renew the hold, if it must last longer and no call is in flight.
+    /// Returns when the next renewal is due, or `None` if the hold needs none or a call is in
+    /// flight.
     pub(super) fn renew_due(&self) -> Option<Instant> {
         let Phase::Holding(hold) = &self.phase else {
             return None;
         };
+
         let is_wanted =
             !self.renewals.is_empty() || (self.leases.is_empty() && !self.queue.is_empty());
-        // A renewal also shows whether the hold is still there, so it is made for a lease of any length.
+        // A renewal also verifies that the hold still exists, so it is sent even if all leases end
+        // before the hold's deadline.
         let is_useful = is_wanted
             || !self.leases.is_empty()
             || !self.confirms.is_empty()
             || self.useful_until(hold) > hold.deadline.instant();
-        // After a failed renewal the hold must be confirmed, even if it lasts long enough.
+
+        // An uncertain hold must be confirmed, even if it already lasts long enough.
         (self.call.is_none() && (is_useful || hold.is_uncertain)).then_some(hold.renew_at)
     }
 
+    /// Starts a renewal. It raises the ttl to cover all leases and the first waiter, and requests a
+    /// new token if that waiter needs one.
     fn renew_hold(&mut self, now: Instant, actions: &mut Vec<SlotAction>) {
         self.advance_confirms(Progress::Asked, Progress::Sent);
         let is_confirming = self.is_confirming();
         let Phase::Holding(hold) = &mut self.phase else {
             return;
         };
+
         let front = self.queue.front();
         let is_token_wanted = front.is_some_and(|front| {
             front.mode == hold.attempt.mode && hold.is_token_old(front.arrived)
         });
         let wanted = self.leases.longest_ttl().max(front.map(|front| front.ttl));
         hold.is_token_awaited = is_token_wanted;
+
         let attempt = &mut hold.attempt;
         attempt.ttl = attempt.ttl.max(wanted.unwrap_or(attempt.ttl));
         attempt.called = now;
         let ttl = attempt.ttl;
-        // Time must be left for another try, also if the server keeps the hold for less than the ttl.
+
+        // The call's timeout must leave time for a retry, even if the server keeps the hold for
+        // less than the ttl.
         let patience = Ttl::try_new(hold.kept).map_or(ttl, |kept| kept.min(ttl));
         let request = RenewRequest {
             key: self.key.clone(),
@@ -311,10 +349,11 @@ impl Slot {
         self.start(now, BackendCall::Renew(request), patience, actions);
     }
 
-    /// Releases the hold, and requests the key for the next waiter in the same call.
+    /// Releases the hold. If a local waiter is queued, the same call acquires the key for it.
     ///
-    /// If the answer to an acquire of the hold never arrived, that acquire may reach the backend after a release and
-    /// lock the key for nobody. The hold is then abandoned instead, because a late call has no effect after that.
+    /// If one of the hold's acquires is unanswered, it could reach the backend after the release
+    /// and lock the key without an owner. The hold is then abandoned instead, which prevents late
+    /// calls from taking effect.
     pub(super) fn release_hold(&mut self, now: Instant, actions: &mut Vec<SlotAction>) {
         if let Phase::Holding(hold) = &self.phase
             && hold.attempt.has_unanswered_acquire
@@ -323,13 +362,16 @@ impl Slot {
             self.remote = None;
             return;
         }
+
         let Phase::Holding(hold) = &self.phase else {
             return;
         };
         let is_yielding = self.remote_in_the_way(hold).is_some();
         let rest = hold.attempt.rests_until.saturating_since(now);
+        // Skip the next acquire if the key stays closed for the rest of a `minHold`.
         let next = rest.is_zero().then(|| self.next_attempt(now, is_yielding));
         let next = next.flatten();
+
         let Phase::Holding(hold) = &mut self.phase else {
             return;
         };
@@ -341,7 +383,9 @@ impl Slot {
             next: next.as_ref().map(|(_, request)| request.clone()),
             remaining_min_hold: rest,
         };
-        let (ttl, hold) = (hold.attempt.ttl, hold.attempt.clone());
+
+        let ttl = hold.attempt.ttl;
+        let hold = hold.attempt.clone();
         self.phase = Phase::Releasing {
             hold,
             next: next.map(|(attempt, _)| attempt),
@@ -350,7 +394,8 @@ impl Slot {
         self.start(now, BackendCall::Release(request), ttl, actions);
     }
 
-    /// The backoff after a failed renewal, short enough for several retries before the deadline.
+    /// Returns the delay after a failed renewal. It is short enough to allow several retries before
+    /// the deadline.
     pub(super) fn renew_backoff(&mut self, kept: Duration, failures: u32) -> Duration {
         let backoff = super::event::Backoff {
             initial: kept / 20,

@@ -1,4 +1,4 @@
-//! The state of a slot as callers and streams see it.
+//! Methods that read a slot's state or annotate one of its leases, without going through an event.
 
 use std::time::Duration;
 
@@ -11,8 +11,8 @@ use crate::{
 };
 
 impl Slot {
-    /// The state of a lease at `now`; `None` if the slot does not have it. The slot forgets a lease once it has
-    /// reported the end, which the registry remembers.
+    /// Returns the state of a lease at `now`, or `None` if the slot does not have it. The slot
+    /// forgets a lease when it ends; the driver remembers ended leases.
     pub fn lease(&self, now: Instant, lease: LeaseRef) -> Option<LeaseView> {
         let now = self.latest.max(now);
         let Phase::Holding(hold) = &self.phase else {
@@ -22,71 +22,84 @@ impl Slot {
         Some(view(now, lease, hold.deadline, hold.is_uncertain))
     }
 
-    /// Notes that the owner of a lease received `until`, a deadline from [`Slot::lease`], in an answer or on a stream.
-    /// The slot itself notes the deadlines of grants and answers to renewals.
+    /// Records that a deadline from [`Slot::lease`] was reported to the lease's owner, in a
+    /// response or on a stream. The slot records the deadlines of grants and renewals by itself.
     pub fn record_reported_expiry(&mut self, lease: LeaseRef, until: Deadline) {
         if let Some(lease) = self.leases.get_mut(lease) {
             lease.promise(until.instant());
         }
     }
 
-    /// Does the same as [`super::Event::Attach`], but without the steps that follow an event, for a grant that is
-    /// answered in this same step.
+    /// Records that the owner opened or closed a stream. Unlike [`super::SlotEvent::Attach`], this
+    /// does not advance the state machine, so the driver can call it while it is completing a
+    /// grant.
     pub fn attach(&mut self, now: Instant, lease: LeaseRef, is_attached: bool) {
         if let Some(lease) = self.leases.get_mut(lease) {
             lease.attach(self.latest.max(now), is_attached);
         }
     }
 
-    /// Notes that the process of a lease's owner is watched. While it runs, neither the idle limit nor a reset connection
-    /// ends the lease. The caller releases the lease when the process ends.
+    /// Records that the driver watches the process that owns a lease. From now on, neither the idle
+    /// limit nor a reset connection ends the lease. The driver must release it when the process
+    /// exits.
     pub fn bind(&mut self, lease: LeaseRef) {
         if let Some(lease) = self.leases.get_mut(lease) {
             lease.is_bound = true;
         }
     }
 
-    /// Keeps the key closed for `notice` after a stream has reported the loss of this lease, but not beyond the latest expiry
-    /// that its owner received.
+    /// Raises the lease's notice: how long the key stays closed after a stream has reported the
+    /// lease as lost. The notice never extends past the reported expiry.
     pub fn extend_notice(&mut self, lease: LeaseRef, notice: Duration) {
         if let Some(lease) = self.leases.get_mut(lease) {
             lease.extend_notice(notice);
         }
     }
 
-    /// Makes an exclusive lease the last one of its hold, and keeps the key closed until `min_hold` has passed since its grant. Returns
-    /// the id of the hold, which therefore stands for this lease alone; `None` if the slot does not have the lease. An event must follow
-    /// if there is a `min_hold`.
+    /// Makes an exclusive lease the last one that its hold serves, and keeps the key closed until
+    /// `min_hold` has passed since the grant.
+    ///
+    /// Returns the id of the hold, which from now on identifies this lease alone, or `None` if the
+    /// slot does not have the lease. If `min_hold` is not zero, the driver must send an event
+    /// afterwards, because the hold may need an immediate renewal.
     pub fn seal(&mut self, lease: LeaseRef, min_hold: Duration) -> Option<HoldId> {
-        let (lease, Phase::Holding(hold)) = (self.leases.get(lease)?, &mut self.phase) else {
+        let lease = self.leases.get(lease)?;
+        let Phase::Holding(hold) = &mut self.phase else {
             return None;
         };
+
         hold.served = LEASES_PER_HOLD;
         hold.is_retained = false;
+
         if !min_hold.is_zero() {
-            // The ttl covers it only from the last call on, and a hold that served other leases is older than this grant.
+            // The hold's ttl counts from its last backend call. If the hold has served earlier
+            // leases, that call may be too old for the ttl to cover `min_hold`, so renew now.
             if hold.token.lease(0) != Some(lease.token) {
                 hold.renew_at = lease.granted;
             }
-            // Servers count in whole milliseconds.
+
+            // Add a margin, because servers count in whole milliseconds.
             let until = lease.granted.saturating_add(min_hold);
             hold.attempt.rests_until = until.saturating_add(Deadline::GRANULARITY);
         }
+
         Some(hold.attempt.id)
     }
 
-    /// The state of the slot at `now`.
+    /// Returns a snapshot of the slot at `now`.
     pub fn view(&self, now: Instant) -> SlotView {
         let now = self.latest.max(now);
         let (leases, is_held) = match &self.phase {
             Phase::Holding(hold) => {
-                let leases = self.leases.iter();
-                let leases = leases
+                let leases = self
+                    .leases
+                    .iter()
                     .map(|lease| (lease.id, view(now, lease, hold.deadline, hold.is_uncertain)));
                 (leases.collect(), !hold.deadline.has_passed(now))
             }
             _ => (Vec::new(), false),
         };
+
         SlotView {
             leases,
             waiters: u32::try_from(self.queue.len()).unwrap_or(u32::MAX),
@@ -95,8 +108,11 @@ impl Slot {
         }
     }
 
-    /// The number of waiters ahead of this one, local and (as far as known) remote. `None` if it does not wait, or
-    /// while the backend is asked for the first time whether the key is free.
+    /// Returns the number of waiters ahead of `waiter`, including remote ones as far as they are
+    /// known.
+    ///
+    /// Returns `None` if it is not waiting, or if it is first in the queue and its first acquire is
+    /// still in flight, since the key may turn out to be free.
     pub fn ahead(&self, waiter: WaiterId) -> Option<u32> {
         let local = u32::try_from(self.queue.position(waiter)?).unwrap_or(u32::MAX);
         let remote = match &self.phase {
@@ -112,7 +128,8 @@ impl Slot {
     }
 }
 
-/// Computes the state from the clock each time, because a stored flag would be wrong after a pause.
+/// Builds the view of a lease at `now`. The state is always computed from the clock, because a
+/// stored flag would be stale after the process was paused.
 fn view(now: Instant, lease: &Lease, hold: Deadline, is_uncertain: bool) -> LeaseView {
     let state = match lease.end_reason(now) {
         Some(reason) => LeaseState::Lost(reason),
@@ -120,6 +137,7 @@ fn view(now: Instant, lease: &Lease, hold: Deadline, is_uncertain: bool) -> Leas
         None if is_uncertain => LeaseState::Uncertain,
         None => LeaseState::Held,
     };
+
     LeaseView {
         state,
         token: lease.token,

@@ -1,4 +1,5 @@
-//! The backend: it has one key, and may lack a safeguard.
+//! The model's backend, and the messages that it exchanges with the slot. The backend has a single
+//! key, and may lack a safeguard.
 
 use std::hash::Hash;
 
@@ -15,10 +16,12 @@ use crate::{Flaw, TTL};
 
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub(crate) struct Server {
+    /// The owner of the current hold, and the tick at which it expires.
     pub(crate) held: Option<(Who, u8)>,
     pub(crate) token: u64,
-    /// The holds that were released or abandoned.
+    /// The holds that have been released or abandoned.
     pub(crate) ended: Vec<HoldId>,
+    /// The attempts whose late acquires are rejected.
     pub(crate) abandoned: Vec<HoldId>,
 }
 
@@ -28,7 +31,7 @@ pub(crate) enum Who {
     Other,
 }
 
-/// A call of the slot.
+/// A backend call of the slot, reduced to what the model needs.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub(crate) struct Sent {
     pub(crate) call: u64,
@@ -41,16 +44,16 @@ pub(crate) struct Sent {
 pub(crate) enum Verb {
     Acquire,
     Renew,
-    /// With the attempt for the next caller, if there is one.
+    /// Includes the attempt for the next caller, if there is one.
     Release(Option<HoldId>),
     Abandon,
 }
 
-/// The token of a hold, if there is one.
+/// The result of an acquire: the hold's token, or `None` if the key is busy.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub(crate) struct Got(pub(crate) Option<u64>);
 
-/// An answer of the server.
+/// A response of the server. Unlike [`CallResponse`], it can be hashed and compared.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub(crate) enum Reply {
     Acquired(Got),
@@ -70,6 +73,7 @@ impl Sent {
             }
             BackendCall::Abandon(request) => (Verb::Abandon, request.hold),
         };
+
         Self {
             call,
             at,
@@ -78,7 +82,7 @@ impl Sent {
         }
     }
 
-    /// The hold that it may create or extend.
+    /// Returns the hold that this request may create or extend.
     pub(crate) fn asks_for(self) -> Option<HoldId> {
         match self.verb {
             Verb::Acquire | Verb::Renew => Some(self.hold),
@@ -87,7 +91,7 @@ impl Sent {
         }
     }
 
-    /// The answer that the slot receives after a timeout.
+    /// Returns the response that the slot receives when this call times out.
     pub(crate) fn timeout_answer(self, flaw: Flaw) -> CallResponse {
         let error = BackendError::timeout;
         match self.verb {
@@ -148,15 +152,17 @@ pub(crate) fn acquired(Got(token): Got) -> AcquireResponse {
 impl Server {
     pub(crate) fn acquire(&mut self, now: u8, hold: HoldId) -> Got {
         match self.held {
-            // A retry gets the same token, because no other was assigned in the meantime.
+            // A retry gets the same token, because no other token has been assigned since.
             Some((Who::Slot(held), _)) if held == hold => {}
             None if !self.abandoned.contains(&hold) => self.token += 1,
             _ => return Got(None),
         }
+
         self.held = Some((Who::Slot(hold), now + TTL));
         Got(Some(self.token))
     }
 
+    /// Removes the hold if it is the current one, and records that it has ended.
     pub(crate) fn let_go(&mut self, hold: HoldId) {
         if self.is_of(hold) {
             self.held = None;
@@ -170,7 +176,7 @@ impl Server {
         self.held.is_some_and(|(who, _)| who == Who::Slot(hold))
     }
 
-    /// The hold of the slot, if it has one.
+    /// Returns the current hold if it belongs to the slot.
     pub(crate) fn ours(&self) -> Option<HoldId> {
         match self.held? {
             (Who::Slot(hold), _) => Some(hold),

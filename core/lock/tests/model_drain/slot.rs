@@ -1,4 +1,4 @@
-//! The real slot as a part of the state, compared by its whole content.
+//! Makes the real slot usable as part of a model's state.
 
 use std::{
     fmt,
@@ -16,10 +16,11 @@ use pawl_lock::{
 
 use crate::TTL;
 
-/// The slot, compared by its whole state.
+/// A slot that is hashed and compared by its `Debug` output, which includes its whole state.
 #[derive(Clone)]
 pub(crate) struct Ours {
     pub(crate) slot: Slot,
+    /// The `Debug` output of `slot`. It must be updated after every event.
     pub(crate) text: String,
 }
 
@@ -39,6 +40,7 @@ impl Ours {
             poll_interval: Duration::from_secs(1),
             call_timeout: Duration::from_secs(1),
         };
+
         let key = Key::try_new("k").unwrap();
         let slot = Slot::new(key, Arc::new(terms), HoldIdGenerator::new(1, 1));
         let text = format!("{slot:?}");
@@ -70,6 +72,7 @@ pub(crate) fn at(tick: u8) -> Instant {
     Instant::from_nanos(u64::from(tick) * 1_000_000_000)
 }
 
+/// Returns the event for a caller that requests an exclusive lease and never times out.
 pub(crate) fn acquire(caller: u64) -> SlotEvent {
     SlotEvent::Acquire(NewWaiter {
         waiter: WaiterId(caller),

@@ -1,4 +1,4 @@
-//! When a lease is held, uncertain and lost, and until when its owner may rely on it.
+//! The states of a lease (held, uncertain, lost), and how long its owner may rely on it.
 
 use std::{sync::Arc, time::Duration};
 
@@ -17,7 +17,9 @@ fn the_deadline_counts_from_before_the_call() {
     story.acquire(LockMode::Exclusive, 0, RenewMode::Manual);
     let (call, _) = story.call();
     let asked = story.now;
+
     story.after(1_500).answer(call, granted(7, None));
+
     let grant = story.grant();
     assert_eq!(
         grant.deadline.instant().saturating_since(asked),
@@ -38,13 +40,16 @@ fn a_pause_beyond_the_deadline_is_answered_with_lost_whatever_comes_first() {
             story.slot.lease(story.now, lease).unwrap().state,
             LeaseState::Held
         );
+
         story.after(9_898);
         let state = story.slot.lease(story.now, lease).unwrap().state;
         assert_eq!(
             state,
             LeaseState::Lost(LossReason::Expired),
-            "computed, before any event"
+            "the state must not depend on an event being handled"
         );
+
+        // Whatever the event is, the loss is reported first (rule: Expiry first).
         story.on(event);
         let first = &story.actions[0];
         assert!(
@@ -64,8 +69,10 @@ fn a_pause_beyond_the_deadline_is_answered_with_lost_whatever_comes_first() {
 #[test]
 fn a_renewal_that_says_not_owner_loses_the_lease() {
     let (mut story, lease) = Story::held(7);
+
     let (call, _) = story.after(3_400).on(SlotEvent::Tick).call();
     story.answer(call, CallResponse::Renew(Ok(RenewResponse::NotOwner)));
+
     assert!(story.actions.iter().any(|action| matches!(
         action,
         SlotAction::LeaseChanged { change: LeaseChange::Lost(LossReason::NotOwner), lease: lost } if *lost == lease
@@ -76,6 +83,7 @@ fn a_renewal_that_says_not_owner_loses_the_lease() {
 #[test]
 fn a_silent_backend_makes_a_lease_uncertain_and_an_answer_makes_it_held() {
     let (mut story, lease) = Story::held(7);
+
     let (call, _) = story.after(3_400).on(SlotEvent::Tick).call();
     story
         .after(2_000)
@@ -84,6 +92,7 @@ fn a_silent_backend_makes_a_lease_uncertain_and_an_answer_makes_it_held() {
         story.slot.lease(story.now, lease).unwrap().state,
         LeaseState::Uncertain
     );
+
     let (call, _) = story.after(1_700).on(SlotEvent::Tick).call();
     let asked = story.now;
     story.answer(
@@ -106,11 +115,13 @@ fn a_manually_renewed_lease_ends_with_its_own_ttl() {
     let (call, _) = story.call();
     story.answer(call, granted(7, None));
     let lease = story.grant().lease;
+
     story.after(9_897);
     assert_eq!(
         story.slot.lease(story.now, lease).unwrap().state,
         LeaseState::Held
     );
+
     story.after(1).on(SlotEvent::Tick);
     let is_lost = |action: &SlotAction| {
         let change = LeaseChange::Lost(LossReason::NotRenewed);
@@ -119,10 +130,12 @@ fn a_manually_renewed_lease_ends_with_its_own_ttl() {
     assert!(story.actions.iter().any(is_lost), "{:?}", story.actions);
 }
 
-/// Answers each renewal of the hold with success, for `millis`.
+/// Advances the clock by `millis` in steps of 100 ms, and extends the hold whenever the slot renews
+/// it.
 fn renewed_for(story: &mut Story, millis: u64) {
     for _ in 0..millis / 100 {
         story.after(100).on(SlotEvent::Tick);
+
         let calls: Vec<_> = story
             .actions
             .extract_if(.., |action| matches!(action, SlotAction::Call { .. }))
@@ -134,10 +147,9 @@ fn renewed_for(story: &mut Story, millis: u64) {
                 ..
             } = action
             {
-                let (wanted, token) = (None, None);
                 let extended = RenewResponse::Extended {
-                    wanted,
-                    token,
+                    wanted: None,
+                    token: None,
                     valid_for: None,
                 };
                 story.answer(id, CallResponse::Renew(Ok(extended)));
@@ -151,6 +163,7 @@ fn a_lease_whose_connection_was_reset_lives_to_its_ttl_unless_its_owner_gives_a_
     for is_alive in [false, true] {
         let (mut story, lease) = Story::held(7);
         renewed_for(&mut story, 20_000);
+
         let since = story.now;
         story.on(SlotEvent::Orphaned { lease, since });
         renewed_for(&mut story, 9_700);
@@ -158,13 +171,15 @@ fn a_lease_whose_connection_was_reset_lives_to_its_ttl_unless_its_owner_gives_a_
         assert_eq!(
             view.state,
             LeaseState::Held,
-            "the lease lasts until the expiry that its owner received"
+            "the lease lasts until its reported expiry"
         );
         assert!(view.deadline.remaining(story.now) <= Duration::from_millis(198));
+
         if is_alive {
             story.on(SlotEvent::Touch(lease));
         }
         renewed_for(&mut story, 30_000);
+
         assert_eq!(story.slot.lease(story.now, lease).is_some(), is_alive);
         let reason = LossReason::NotRenewed;
         let is_lost = story.actions.iter().any(|action| {
@@ -181,16 +196,21 @@ fn a_lease_that_was_used_since_its_owner_can_have_died_goes_on() {
     renewed_for(&mut story, 5_000);
     story.on(SlotEvent::Touch(lease));
     let touched = story.now;
+
+    // The lease was used after `since`, so its owner is still alive.
     story.on(SlotEvent::Orphaned {
         lease,
         since: granted,
     });
     renewed_for(&mut story, 30_000);
     assert!(story.slot.lease(story.now, lease).is_some());
+
+    // This time, `since` is after the last use.
     let since = touched.saturating_add(Duration::from_secs(1));
     story.on(SlotEvent::Orphaned { lease, since });
     renewed_for(&mut story, 9_000);
-    // The same news again moves nothing.
+
+    // Repeating the event does not extend the lease.
     story.on(SlotEvent::Orphaned { lease, since });
     renewed_for(&mut story, 1_500);
     assert!(story.slot.lease(story.now, lease).is_none());
@@ -199,6 +219,7 @@ fn a_lease_that_was_used_since_its_owner_can_have_died_goes_on() {
 #[test]
 fn max_hold_ends_a_lease_that_is_renewed_for_ever() {
     let (mut story, lease) = Story::held(7);
+
     for _ in 0..400 {
         story.after(3_000).on(SlotEvent::Tick);
         if let Some(SlotAction::Call {
@@ -216,11 +237,14 @@ fn max_hold_ends_a_lease_that_is_renewed_for_ever() {
                 })),
             );
         }
+
         if story.slot.lease(story.now, lease).is_none() {
+            // The clock starts at 1 s, `maxHold` is 600 s, and a step takes 3 s.
             assert!(story.now <= Instant::from_nanos(604_000_000_000));
             return;
         }
     }
+
     panic!("the lease outlived its maxHold");
 }
 
@@ -252,13 +276,18 @@ fn a_lease_of_a_lost_session_is_uncertain_until_a_renewal_confirms_it() {
             CallResponse::Acquire(Ok(AcquireResponse::Granted(granted))),
         );
         let lease = story.grant().lease;
+
+        // The loss of another session does not affect the hold.
         story.on(SlotEvent::SessionLost { session: 3 }).no_call();
+
         story.after(10).on(SlotEvent::SessionLost { session: 4 });
         let state = story.slot.lease(story.now, lease).unwrap().state;
         assert_eq!(state, LeaseState::Uncertain);
+
         let (call, what) = story.call();
         assert!(matches!(what, BackendCall::Renew(_)), "{what:?}");
         story.after(2).answer(call, CallResponse::Renew(Ok(answer)));
+
         let lost = story.actions.iter().find_map(|action| match action {
             SlotAction::LeaseChanged {
                 change: LeaseChange::Lost(reason),
@@ -277,23 +306,28 @@ fn a_lease_of_a_lost_session_is_uncertain_until_a_renewal_confirms_it() {
 
 #[test]
 fn no_renewal_and_no_stream_end_moves_the_promised_expiry_back() {
+    // A renewal requests a shorter ttl.
     let mut story = Story::new(QueueOrder::Fifo);
     story.acquire(LockMode::Exclusive, 0, RenewMode::Manual);
     let (call, _) = story.call();
     story.answer(call, granted(7, None));
     let grant = story.grant();
+
     let ttl = Some(Ttl::try_new(Duration::from_secs(1)).unwrap());
-    let (id, lease) = (RenewId(1), grant.lease);
+    let id = RenewId(1);
+    let lease = grant.lease;
     story.after(100).on(SlotEvent::Renew { lease, id, ttl });
     let renewed = story.actions.iter().find_map(|action| match action {
         SlotAction::RenewFinished { result, .. } => Some(*result.as_ref().unwrap()),
         _ => None,
     });
     assert!(renewed.unwrap() >= grant.deadline);
+
     story.after(5_000).on(SlotEvent::Tick);
     let state = story.slot.lease(story.now, lease).map(|view| view.state);
     assert_eq!(state, Some(LeaseState::Held));
 
+    // A stream closes, so that the shorter idle limit starts to apply.
     let idle = SlotConfig {
         idle: Some(Duration::from_secs(2)),
         ..terms(Duration::ZERO)
@@ -304,12 +338,14 @@ fn no_renewal_and_no_stream_end_moves_the_promised_expiry_back() {
     let (call, _) = story.call();
     story.answer(call, granted(7, None));
     let lease = story.grant().lease;
+
     story.on(SlotEvent::Attach {
         lease,
         is_attached: true,
     });
     let promised = story.slot.lease(story.now, lease).unwrap().deadline;
     story.slot.record_reported_expiry(lease, promised);
+
     story.after(100).on(SlotEvent::Attach {
         lease,
         is_attached: false,
@@ -321,7 +357,8 @@ fn no_renewal_and_no_stream_end_moves_the_promised_expiry_back() {
     );
 }
 
-/// After the loss of the key at the backend, the owner would otherwise learn of it only when its own renewal needs a call.
+/// Without these renewals, the owner would learn that the backend has lost the key only when one of
+/// its own renewals needs a backend call.
 #[test]
 fn the_hold_of_a_manually_renewed_lease_is_confirmed_each_third_of_the_ttl() {
     let mut story = Story::new(QueueOrder::Fifo);
@@ -329,7 +366,9 @@ fn the_hold_of_a_manually_renewed_lease_is_confirmed_each_third_of_the_ttl() {
     let (call, _) = story.call();
     story.answer(call, granted(7, None));
     let lease = story.grant().lease;
+
     let (call, _) = story.after(3_400).on(SlotEvent::Tick).call();
     story.answer(call, CallResponse::Renew(Ok(RenewResponse::NotOwner)));
+
     assert_eq!(story.slot.lease(story.now, lease), None);
 }

@@ -1,4 +1,4 @@
-//! Releases whose callers ask whether the backend had the hold until then.
+//! Confirmed releases, whose callers want to know whether the backend still had the hold.
 
 use pawl_lock::{
     BackendError, LossReason,
@@ -23,34 +23,32 @@ impl Story {
         })
     }
 
-    /// Answers the renewal that must be the only call.
+    /// Responds to the pending call, which must be a confirming renewal.
     fn renewed(&mut self, answer: Result<RenewResponse, BackendError>) {
         let (call, what) = self.call();
         assert!(
             matches!(&what, BackendCall::Renew(request) if request.is_confirming),
             "{what:?}"
         );
+
         self.answer(call, CallResponse::Renew(answer));
     }
 
+    /// Advances the clock to the slot's next timer, and sends a tick.
     fn wake(&mut self) {
         self.now = self.now.max(self.slot.next_wake().unwrap());
         self.on(SlotEvent::Tick);
     }
 
-    /// Removes the backend's answers about released leases from the actions.
+    /// Removes and returns the pending release confirmations.
     fn confirmed(&mut self) -> Vec<(LeaseRef, ReleaseConfirmation)> {
-        let answers = self
-            .actions
-            .extract_if(.., |action| matches!(action, SlotAction::Confirmed { .. }));
-        let answers = answers.filter_map(|action| match action {
-            SlotAction::Confirmed {
-                lease,
-                result: answer,
-            } => Some((lease, answer)),
-            _ => None,
-        });
-        answers.collect()
+        self.actions
+            .extract_if(.., |action| matches!(action, SlotAction::Confirmed { .. }))
+            .filter_map(|action| match action {
+                SlotAction::Confirmed { lease, result } => Some((lease, result)),
+                _ => None,
+            })
+            .collect()
     }
 }
 
@@ -58,6 +56,7 @@ impl Story {
 fn a_hold_that_is_gone_goes_to_no_local_waiter() {
     let (mut story, lease) = Story::held(7);
     story.acquire(LockMode::Exclusive, 5_000, RenewMode::Auto);
+
     story
         .after(10)
         .release_confirmed(lease)
@@ -66,6 +65,8 @@ fn a_hold_that_is_gone_goes_to_no_local_waiter() {
         story.confirmed()[..],
         [(_, ReleaseConfirmation::Lost(LossReason::NotOwner))]
     ));
+
+    // The waiter is served from a new hold.
     let (call, _) = story.call();
     story.answer(call, granted(9, None));
     assert_eq!(story.grant().token.get(), 9 * 1024);
@@ -81,11 +82,13 @@ fn a_hold_with_other_leases_is_renewed_to_confirm_the_release_of_one() {
         let first = story.grant().lease;
         story.acquire(LockMode::Shared, 0, RenewMode::Auto);
         let second = story.grant().lease;
+
         story.after(10).release_confirmed(first);
         assert!(
             story.confirmed().is_empty(),
-            "the backend was not asked yet"
+            "the backend has not responded yet"
         );
+
         let (call, what) = story.call();
         assert!(matches!(what, BackendCall::Renew(_)), "{what:?}");
         let answer = if is_owner {
@@ -94,6 +97,7 @@ fn a_hold_with_other_leases_is_renewed_to_confirm_the_release_of_one() {
             RenewResponse::NotOwner
         };
         story.answer(call, CallResponse::Renew(Ok(answer)));
+
         let confirmed = story.confirmed();
         assert!(matches!(
             (&confirmed[..], is_owner),
@@ -110,6 +114,7 @@ fn only_an_answer_about_the_owner_confirms_a_release() {
     for last in [Some(EXTENDED), Some(RenewResponse::NotOwner), None] {
         let (mut story, lease) = Story::held(7);
         story.after(10).release_confirmed(lease);
+
         for _ in 0..3 {
             story.renewed(Err(BackendError::timeout()));
             assert!(matches!(
@@ -118,6 +123,7 @@ fn only_an_answer_about_the_owner_confirms_a_release() {
             ));
             story.wake();
         }
+
         match last {
             Some(answer) => story.renewed(Ok(answer)),
             None => {
@@ -125,10 +131,12 @@ fn only_an_answer_about_the_owner_confirms_a_release() {
             }
         }
         if last == Some(EXTENDED) {
-            // The outcome of the release changes nothing.
+            // The renewal has already confirmed the hold, so the outcome of the release call does
+            // not matter.
             let (call, _) = story.call();
             story.answer(call, CallResponse::Release(Err(BackendError::timeout())));
         }
+
         let confirmed = story.confirmed();
         assert!(
             matches!(
@@ -155,9 +163,12 @@ fn a_release_during_a_renewal_is_confirmed_by_the_next_one_at_once() {
         story.acquire(LockMode::Shared, 0, RenewMode::Auto);
         story.grant().lease
     });
+
+    // The second release happens while the renewal for the first one is in flight.
     for lease in leases {
         story.after(1).release_confirmed(lease);
     }
+
     for lease in leases {
         story.renewed(Ok(EXTENDED));
         assert!(

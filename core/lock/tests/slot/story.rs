@@ -1,4 +1,4 @@
-//! A slot with a clock, driven event by event.
+//! The harness for the scenarios: a slot and a manual clock, driven one event at a time.
 
 use std::{sync::Arc, time::Duration};
 
@@ -13,20 +13,24 @@ use pawl_lock::{
     },
 };
 
-/// A slot, the current time, and the actions that it returned.
+/// Acts as the driver of one slot. The test plays the callers and the backend.
 pub(crate) struct Story {
     pub(crate) slot: Slot,
     pub(crate) now: Instant,
+    /// The actions that the slot has returned and the test has not taken yet.
     pub(crate) actions: Vec<SlotAction>,
+    /// The number of waiters so far, which is also the id of the most recent one.
     pub(crate) waiters: u64,
 }
 
 impl Story {
+    /// Creates a slot without a hold. The clock starts at 1 s.
     pub(crate) fn new(order: QueueOrder) -> Self {
         let terms = SlotConfig {
             order,
             ..terms(Duration::ZERO)
         };
+
         Self {
             slot: Slot::new(
                 Key::try_new("k").unwrap(),
@@ -39,19 +43,26 @@ impl Story {
         }
     }
 
+    /// Passes an event to the slot at the current time.
     pub(crate) fn on(&mut self, event: SlotEvent) -> &mut Self {
         self.slot.handle(self.now, event, &mut self.actions);
         self
     }
 
+    /// Advances the clock without sending a [`SlotEvent::Tick`].
     pub(crate) fn after(&mut self, millis: u64) -> &mut Self {
         self.now = self.now.saturating_add(Duration::from_millis(millis));
         self
     }
 
+    /// Adds a waiter that times out after `wait_ms`, or a try-lock if that is 0.
+    ///
+    /// It requests a ttl of 10 s, so the deadline of its lease is 9,898 ms after the start of the
+    /// backend call.
     pub(crate) fn acquire(&mut self, mode: LockMode, wait: u64, renew: RenewMode) -> WaiterId {
         self.waiters += 1;
         let waiter = WaiterId(self.waiters);
+
         self.on(SlotEvent::Acquire(NewWaiter {
             waiter,
             mode,
@@ -63,18 +74,20 @@ impl Story {
             owner: Owner::try_new("me").unwrap(),
             may_retain: true,
         }));
+
         waiter
     }
 
-    /// Removes the only backend call among the actions.
+    /// Removes and returns the pending backend call. Panics unless there is exactly one.
     pub(crate) fn call(&mut self) -> (CallId, BackendCall) {
         let calls: Vec<_> = self
             .actions
             .extract_if(.., |action| matches!(action, SlotAction::Call { .. }))
             .collect();
+
         match <[SlotAction; 1]>::try_from(calls) {
             Ok([SlotAction::Call { id, call, .. }]) => (id, call),
-            other => panic!("one call was expected, not {other:?}"),
+            other => panic!("expected exactly one call, found {other:?}"),
         }
     }
 
@@ -89,16 +102,18 @@ impl Story {
         );
     }
 
+    /// Removes and returns the oldest pending grant. Panics if there is none.
     pub(crate) fn grant(&mut self) -> LeaseGrant {
         let mut grants = self
             .actions
             .extract_if(.., |action| matches!(action, SlotAction::Grant { .. }));
         match grants.next() {
             Some(SlotAction::Grant { grant, .. }) => grant,
-            other => panic!("a grant was expected, not {other:?}"),
+            other => panic!("expected a grant, found {other:?}"),
         }
     }
 
+    /// Delivers the backend's response to a call.
     pub(crate) fn answer(&mut self, call: CallId, answer: CallResponse) -> &mut Self {
         self.on(SlotEvent::CallFinished {
             call,
@@ -106,17 +121,21 @@ impl Story {
         })
     }
 
-    /// A slot that was granted the lock with this token.
+    /// Creates a slot that has granted one exclusive lease, from a hold with the given backend
+    /// token.
     pub(crate) fn held(token: u64) -> (Self, LeaseRef) {
         let mut story = Self::new(QueueOrder::Fifo);
+
         story.acquire(LockMode::Exclusive, 0, RenewMode::Auto);
         let (call, _) = story.call();
         story.answer(call, granted(token, None));
         let lease = story.grant().lease;
+
         (story, lease)
     }
 
-    /// The same for a key that was used just before, so that the hold is retained.
+    /// Like [`Self::with_lease`], but the key was also acquired and released just before. The slot
+    /// will therefore retain the hold when the lease is released (rule: Retention).
     pub(crate) fn held_again(token: u64) -> (Self, LeaseRef) {
         let (mut story, lease) = Self::held(token - 1);
         story.release(lease);
@@ -126,13 +145,16 @@ impl Story {
             next: None,
         };
         story.answer(call, CallResponse::Release(Ok(released)));
+
         story.acquire(LockMode::Exclusive, 0, RenewMode::Auto);
         let (call, _) = story.call();
         story.answer(call, granted(token, None));
         let lease = story.grant().lease;
+
         (story, lease)
     }
 
+    /// Releases a lease without requesting a confirmation.
     pub(crate) fn release(&mut self, lease: LeaseRef) -> &mut Self {
         self.on(SlotEvent::Release {
             lease,
@@ -141,6 +163,7 @@ impl Story {
     }
 }
 
+/// Returns a response that grants a hold, and optionally reports a remote waiter.
 pub(crate) fn granted(token: u64, wanted: Option<RemoteWaiter>) -> CallResponse {
     let token = BackendToken::try_new(token).unwrap();
     CallResponse::Acquire(Ok(AcquireResponse::Granted(HoldGrant {
@@ -152,6 +175,7 @@ pub(crate) fn granted(token: u64, wanted: Option<RemoteWaiter>) -> CallResponse 
     })))
 }
 
+/// Returns an exclusive waiter at another sidecar that has been waiting for `age_ms`.
 pub(crate) fn wanted(age: u64) -> RemoteWaiter {
     RemoteWaiter {
         mode: LockMode::Exclusive,
@@ -159,7 +183,7 @@ pub(crate) fn wanted(age: u64) -> RemoteWaiter {
     }
 }
 
-/// Terms with this lock delay, first come, first served.
+/// Returns the default configuration of the scenarios: FIFO order, and 1 s of retention.
 pub(crate) fn terms(lock_delay: Duration) -> SlotConfig {
     SlotConfig {
         order: QueueOrder::Fifo,

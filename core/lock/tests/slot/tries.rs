@@ -1,4 +1,4 @@
-//! Acquires that do not wait.
+//! Try-locks, which are acquires that do not wait (rule: Try-lock grace period).
 
 use pawl_lock::{
     Owner,
@@ -9,7 +9,7 @@ use pawl_lock::{
 
 use crate::story::{Story, granted, wanted};
 
-/// The key is held, and the hold may be idle or not.
+/// Returns a response that says that another sidecar holds the key.
 fn held(may_be_idle: bool) -> CallResponse {
     CallResponse::Acquire(Ok(AcquireResponse::Busy(BusyInfo {
         holder: Some(Holder {
@@ -24,11 +24,13 @@ fn held(may_be_idle: bool) -> CallResponse {
     })))
 }
 
+/// Removes the pending refusals, and returns the waiters that were refused.
 fn refused(story: &mut Story) -> Vec<WaiterId> {
     let refused = |action: &SlotAction| match action {
         SlotAction::Refuse { waiter, .. } => Some(*waiter),
         _ => None,
     };
+
     let found = story.actions.iter().filter_map(refused).collect();
     story.actions.retain(|action| refused(action).is_none());
     found
@@ -41,11 +43,15 @@ fn a_try_looks_a_second_time_because_a_release_may_be_on_its_way() {
         let waiter = story.acquire(LockMode::Exclusive, 0, RenewMode::Auto);
         let (call, what) = story.call();
         assert!(matches!(what, BackendCall::Acquire(request) if request.queue_entry.is_none()));
+
+        // The key is held. The slot waits until 10 ms after the request before it retries.
         story.after(1).answer(call, held(false)).no_call();
         story.after(8).on(SlotEvent::Tick).no_call();
         assert_eq!(refused(&mut story), []);
+
         let (call, what) = story.after(1).on(SlotEvent::Tick).call();
         assert!(matches!(what, BackendCall::Acquire(request) if request.queue_entry.is_none()));
+
         if is_released {
             story.after(1).answer(call, granted(7, None)).grant();
         } else {
@@ -60,6 +66,8 @@ fn the_second_look_waits_for_two_round_trips() {
     let mut story = Story::new(QueueOrder::Fifo);
     story.acquire(LockMode::Exclusive, 0, RenewMode::Auto);
     let (call, _) = story.call();
+
+    // The round trip takes 30 ms, so the retry is sent 60 ms after the request.
     story.after(30).answer(call, held(false)).no_call();
     story.after(29).on(SlotEvent::Tick).no_call();
     story.after(1).on(SlotEvent::Tick).call();
@@ -70,20 +78,24 @@ fn a_try_queues_for_a_hold_that_may_be_idle() {
     let queued = |story: &mut Story| {
         let waiter = story.acquire(LockMode::Exclusive, 0, RenewMode::Auto);
         let (call, _) = story.call();
+
         let (call, what) = story.after(1).answer(call, held(true)).call();
         let BackendCall::Acquire(request) = what else {
-            panic!("an acquire")
+            panic!("expected an acquire call")
         };
         assert!(request.queue_entry.is_some());
+
         story.after(1).answer(call, held(true)).no_call();
         waiter
     };
-    // It is idle, and its sidecar releases it.
+
+    // The hold is idle, so the other sidecar releases it.
     let mut story = Story::new(QueueOrder::Fifo);
     queued(&mut story);
     let (call, _) = story.after(2).on(SlotEvent::MayBeFree).call();
     story.answer(call, granted(7, None)).grant();
-    // It is in use.
+
+    // The hold is in use, so the try-lock is refused after 50 ms.
     let mut story = Story::new(QueueOrder::Fifo);
     let waiter = queued(&mut story);
     story.after(47).on(SlotEvent::Tick).no_call();
@@ -95,12 +107,15 @@ fn a_try_queues_for_a_hold_that_may_be_idle() {
 
 #[test]
 fn where_calls_are_slow_the_idle_hold_has_more_time_to_be_released() {
+    // The grace period is eight round trips, up to 500 ms. Even so, a try-lock always waits for the
+    // response to its call.
     for (took, waits) in [(20, 160), (3_000, 6_000)] {
         let mut story = Story::new(QueueOrder::Fifo);
         let waiter = story.acquire(LockMode::Exclusive, 0, RenewMode::Auto);
         let (call, _) = story.call();
         let (call, _) = story.after(took).answer(call, held(true)).call();
         story.after(took).answer(call, held(true));
+
         if took * 2 < waits {
             story
                 .after(waits - took * 2 - 1)
@@ -109,6 +124,7 @@ fn where_calls_are_slow_the_idle_hold_has_more_time_to_be_released() {
             assert_eq!(refused(&mut story), []);
             story.after(1).on(SlotEvent::Tick);
         }
+
         assert_eq!(refused(&mut story), [waiter], "{took}");
     }
 }
@@ -119,6 +135,8 @@ fn a_try_is_refused_at_once_if_the_free_key_is_reserved() {
     let waiter = story.acquire(LockMode::Exclusive, 0, RenewMode::Auto);
     let (call, _) = story.call();
     let busy = CallResponse::Acquire(Ok(AcquireResponse::Busy(BusyInfo::default())));
+
+    // The response names no holder, so there is no release to wait for.
     story.after(1).answer(call, busy).no_call();
     assert_eq!(refused(&mut story), [waiter]);
 }
@@ -141,8 +159,10 @@ fn a_waiter_that_arrived_with_a_try_queues_at_once() {
     let early = story.acquire(LockMode::Exclusive, 0, RenewMode::Auto);
     let (call, _) = story.call();
     story.acquire(LockMode::Exclusive, 1_000, RenewMode::Auto);
+
     let (call, what) = story.after(2).answer(call, held(false)).call();
     assert!(matches!(what, BackendCall::Acquire(request) if request.queue_entry.is_some()));
+
     story.after(1).answer(call, held(false)).no_call();
     story.after(7).on(SlotEvent::Tick);
     assert_eq!(refused(&mut story), [early]);
@@ -156,9 +176,12 @@ fn a_try_is_not_refused_by_the_answer_to_an_earlier_call() {
     story
         .after(1)
         .acquire(LockMode::Exclusive, 0, RenewMode::Auto);
+
     let busy = CallResponse::Acquire(Ok(AcquireResponse::Busy(BusyInfo::default())));
     story.after(1).answer(call, busy);
     assert_eq!(refused(&mut story), [early]);
+
+    // The second try-lock arrived after the first call had started, so it gets its own call.
     let (call, _) = story.call();
     story.answer(call, granted(7, None)).grant();
 }

@@ -1,4 +1,4 @@
-//! Calls with an unknown or failed outcome.
+//! Backend calls that fail or have an unknown outcome (rule: Unknown outcomes).
 
 use std::{sync::Arc, time::Duration};
 
@@ -20,15 +20,18 @@ use crate::story::{Story, granted, terms, wanted};
 #[test]
 fn a_lost_hold_is_abandoned_because_a_renewal_may_arrive_late() {
     let (mut story, _) = Story::held(7);
+
+    // Two renewals time out, and the hold's deadline passes during the second one.
     story.after(3_400).on(SlotEvent::Tick);
     let (renewal, _) = story.call();
     story
         .after(2_000)
         .answer(renewal, CallResponse::Renew(Err(BackendError::timeout())));
-    let again = story.after(2_000).on(SlotEvent::Tick).call();
+    let (retry, _) = story.after(2_000).on(SlotEvent::Tick).call();
     story
         .after(4_000)
-        .answer(again.0, CallResponse::Renew(Err(BackendError::timeout())));
+        .answer(retry, CallResponse::Renew(Err(BackendError::timeout())));
+
     let (call, what) = story.call();
     assert!(matches!(what, BackendCall::Abandon(_)), "{what:?}");
     story.answer(call, CallResponse::Abandon(Ok(AbandonResponse::Settled)));
@@ -43,9 +46,11 @@ fn an_expired_hold_is_abandoned_after_the_lock_delay_if_a_renewal_may_arrive_lat
     ))));
     story.acquire(LockMode::Exclusive, 0, RenewMode::Auto);
     let (call, BackendCall::Acquire(acquired)) = story.call() else {
-        panic!("an acquire")
+        panic!("expected an acquire call")
     };
     story.answer(call, granted(7, None)).grant();
+
+    // One renewal times out and may still be in flight. The next one succeeds.
     let (renewal, _) = story.after(3_400).on(SlotEvent::Tick).call();
     story
         .after(2_000)
@@ -57,10 +62,13 @@ fn an_expired_hold_is_abandoned_after_the_lock_delay_if_a_renewal_may_arrive_lat
         valid_for: None,
     };
     story.answer(renewal, CallResponse::Renew(Ok(extended)));
-    // The process is suspended until the hold has expired.
+
+    // The process is suspended until the hold has expired. The slot then waits for the lock delay
+    // before it abandons the hold.
     story.after(10_000).on(SlotEvent::Tick).no_call();
-    let (_, call) = story.after(1_000).on(SlotEvent::Tick).call();
-    assert!(matches!(call, BackendCall::Abandon(request) if request.hold == acquired.hold));
+
+    let (_, what) = story.after(1_000).on(SlotEvent::Tick).call();
+    assert!(matches!(what, BackendCall::Abandon(request) if request.hold == acquired.hold));
 }
 
 #[test]
@@ -68,8 +76,9 @@ fn an_unknown_acquire_grants_nothing_and_is_abandoned() {
     let mut story = Story::new(QueueOrder::Fifo);
     story.acquire(LockMode::Exclusive, 0, RenewMode::Auto);
     let (call, BackendCall::Acquire(asked)) = story.call() else {
-        panic!("an acquire")
+        panic!("expected an acquire call")
     };
+
     story
         .after(2_000)
         .answer(call, CallResponse::Acquire(Err(BackendError::timeout())));
@@ -80,16 +89,20 @@ fn an_unknown_acquire_grants_nothing_and_is_abandoned() {
             ..
         }
     ));
+
     let (call, BackendCall::Abandon(abandoned)) = story.call() else {
-        panic!("an abandonment")
+        panic!("expected an abandon call")
     };
     assert_eq!(abandoned.hold, asked.hold);
-    // The slot repeats the call at least every half second until the backend answers `Settled`.
+
+    // The slot retries at least every 500 ms until the backend responds with `Settled`.
     story.answer(call, CallResponse::Abandon(Err(BackendError::timeout())));
     story.no_call();
+
     let (call, _) = story.after(450).on(SlotEvent::Tick).call();
     story.answer(call, CallResponse::Abandon(Ok(AbandonResponse::Unsettled)));
     assert!(!story.slot.is_idle());
+
     let (call, _) = story.after(450).on(SlotEvent::Tick).call();
     story.answer(call, CallResponse::Abandon(Ok(AbandonResponse::Settled)));
     assert!(story.slot.is_idle());
@@ -100,15 +113,18 @@ fn an_unknown_acquire_is_read_back_under_the_same_id_while_a_caller_waits() {
     let mut story = Story::new(QueueOrder::Fifo);
     story.acquire(LockMode::Exclusive, 30_000, RenewMode::Auto);
     let (call, BackendCall::Acquire(first)) = story.call() else {
-        panic!("an acquire")
+        panic!("expected an acquire call")
     };
+
     story
         .after(2_000)
         .answer(call, CallResponse::Acquire(Err(BackendError::timeout())));
     let (call, BackendCall::Acquire(second)) = story.after(60).on(SlotEvent::Tick).call() else {
-        panic!("an acquire")
+        panic!("expected an acquire call")
     };
     assert_eq!(first.hold, second.hold);
+
+    // The deadline counts from the start of the retry at the latest.
     let asked = story.now;
     story.after(5).answer(call, granted(7, None));
     let deadline = story.grant().deadline.instant();
@@ -119,8 +135,9 @@ fn an_unknown_acquire_is_read_back_under_the_same_id_while_a_caller_waits() {
 fn a_hold_whose_first_acquire_was_never_answered_is_abandoned_at_its_end() {
     let mut story = Story::new(QueueOrder::Fifo);
     story.acquire(LockMode::Exclusive, 30_000, RenewMode::Auto);
-    let (call, BackendCall::Acquire(asked)) = story.call() else {
-        panic!("an acquire")
+
+    let (call, BackendCall::Acquire(acquire)) = story.call() else {
+        panic!("expected an acquire call")
     };
     story
         .after(2_000)
@@ -128,23 +145,29 @@ fn a_hold_whose_first_acquire_was_never_answered_is_abandoned_at_its_end() {
     let (call, _) = story.after(60).on(SlotEvent::Tick).call();
     story.after(5).answer(call, granted(7, None));
     let lease = story.grant().lease;
-    // The first acquire may still arrive, and after a release it would lock the key for nobody.
+
+    // The first acquire may still reach the backend. After a plain release, it would lock the key
+    // without an owner.
     story.release(lease).after(1_008).on(SlotEvent::Tick);
     assert!(
-        matches!(story.call().1, BackendCall::Abandon(abandoned) if abandoned.hold == asked.hold),
-        "after a release the late call would acquire the key"
+        matches!(story.call().1, BackendCall::Abandon(abandoned) if abandoned.hold == acquire.hold),
+        "the hold must be abandoned, not released"
     );
 }
 
 #[test]
 fn a_refused_retry_of_an_attempt_that_was_never_answered_is_abandoned() {
     let (mut story, lease) = Story::held(7);
+
+    // The slot yields to a remote waiter. Its release includes the next attempt's acquire.
     story.acquire(LockMode::Exclusive, 60_000, RenewMode::Auto);
     story.on(SlotEvent::Wanted(wanted(500))).release(lease);
     let (call, BackendCall::Release(release)) = story.call() else {
-        panic!("a release")
+        panic!("expected a release call")
     };
     let next = release.next.expect("the next attempt").hold;
+
+    // The release times out, so the slot abandons the old hold and retries the acquire.
     story
         .after(2_000)
         .answer(call, CallResponse::Release(Err(BackendError::timeout())));
@@ -152,6 +175,8 @@ fn a_refused_retry_of_an_attempt_that_was_never_answered_is_abandoned() {
     story.answer(call, CallResponse::Abandon(Ok(AbandonResponse::Settled)));
     let (call, what) = story.call();
     assert!(matches!(what, BackendCall::Acquire(request) if request.hold == next));
+
+    // The retry certainly has no effect, but the attempt must keep its id.
     let refused = BackendError::new(
         ErrorCategory::Unavailable,
         CallOutcome::NotApplied,
@@ -161,13 +186,15 @@ fn a_refused_retry_of_an_attempt_that_was_never_answered_is_abandoned() {
     let (_, what) = story.after(500).on(SlotEvent::Tick).call();
     assert!(
         matches!(&what, BackendCall::Acquire(request) if request.hold == next),
-        "its first call may have acquired the key: {what:?}"
+        "the attempt's first call may have acquired the key: {what:?}"
     );
 }
 
 #[test]
 fn a_hold_that_is_gone_is_abandoned_when_its_owner_no_longer_relies_on_it() {
     let mut story = Story::new(QueueOrder::Fifo);
+
+    // The first acquire times out, and its retry is granted.
     story.acquire(LockMode::Exclusive, 30_000, RenewMode::Auto);
     let (call, _) = story.call();
     story
@@ -179,15 +206,19 @@ fn a_hold_that_is_gone_is_abandoned_when_its_owner_no_longer_relies_on_it() {
         .answer(call, granted(7, None))
         .grant()
         .deadline;
+
+    // A renewal shows that the hold is gone.
     let (call, _) = story.after(3_400).on(SlotEvent::Tick).call();
     story.acquire(LockMode::Exclusive, 30_000, RenewMode::Auto);
     story.answer(call, CallResponse::Renew(Ok(RenewResponse::NotOwner)));
-    // Until then it remains at nodes of a quorum that still have it, and no other attempt is made.
-    let left = told.remaining(story.now).as_millis();
-    let left = u64::try_from(left).unwrap();
-    story.after(left - 1).on(SlotEvent::Tick).no_call();
+
+    // Some nodes of a quorum may still have the hold. The slot leaves it there until the reported
+    // expiry, and starts no other attempt in the meantime.
+    let remaining_ms = u64::try_from(told.remaining(story.now).as_millis()).unwrap();
+    story.after(remaining_ms - 1).on(SlotEvent::Tick).no_call();
     let (call, what) = story.after(2).on(SlotEvent::Tick).call();
     assert!(matches!(what, BackendCall::Abandon(_)), "{what:?}");
+
     story.answer(call, CallResponse::Abandon(Ok(AbandonResponse::Settled)));
     assert!(matches!(story.call().1, BackendCall::Acquire(_)));
 }
@@ -203,6 +234,8 @@ fn the_backoff_restarts_after_a_success() {
         retain: Duration::ZERO,
         ..terms(Duration::ZERO)
     })));
+
+    // Each round fails once, and must be retried after the initial delay of 50 ms.
     for _ in 0..20 {
         story.acquire(LockMode::Exclusive, 60_000, RenewMode::Auto);
         let (call, _) = story.call();
@@ -214,9 +247,11 @@ fn the_backoff_restarts_after_a_success() {
         story
             .answer(call, CallResponse::Acquire(Err(refused)))
             .no_call();
+
         let (call, _) = story.after(50).on(SlotEvent::Tick).call();
         story.answer(call, granted(7, None));
         let lease = story.grant().lease;
+
         story.release(lease);
         let (call, _) = story.call();
         let released = ReleaseResponse {
@@ -243,18 +278,21 @@ fn a_place_that_outlasts_its_ttl_is_given_up_when_the_caller_leaves() {
         may_retain: true,
     }));
     let (call, BackendCall::Acquire(asked)) = story.call() else {
-        panic!("an acquire")
+        panic!("expected an acquire call")
     };
     story.answer(
         call,
         CallResponse::Acquire(Ok(AcquireResponse::Busy(BusyInfo::default()))),
     );
-    // The place is still there, so a released key could be granted to it.
+
+    // The queue entry lasts much longer than the ttl, so a released key could still be handed over
+    // to it.
     assert!(
         asked
             .queue_entry
             .is_some_and(|place| place.ttl > Ttl::MIN.as_duration() * 5)
     );
+
     story.after(500).on(SlotEvent::Cancel(WaiterId(1)));
     assert!(matches!(story.call().1, BackendCall::Abandon(request) if request.hold == asked.hold));
 }

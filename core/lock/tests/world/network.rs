@@ -1,4 +1,5 @@
-//! Carries requests to the reference lock and answers back, and carries out the actions of the slots.
+//! Executes the actions of the slots, and simulates the network between them and the reference
+//! lock.
 
 use std::time::Duration;
 
@@ -15,7 +16,8 @@ use crate::{
 };
 
 impl World {
-    /// Processes a request that reaches the server.
+    /// Applies a request that has reached the server, and schedules the delivery of its response
+    /// and of any notifications.
     pub(crate) fn serve(
         &mut self,
         sidecar: usize,
@@ -26,11 +28,14 @@ impl World {
         if let (Some(Fate::RequestLate(ms)), BackendCall::Acquire(request)) = (fate, what)
             && Duration::from_millis(ms) >= request.ttl.as_duration()
         {
-            // Backends refuse an acquire that arrives after its ttl, because its grant could not be used.
+            // Real backends reject an acquire that arrives after its ttl has passed, because the
+            // grant would be useless.
             return;
         }
+
         let mut notices = Vec::new();
         let answer = self.server.apply(self.now, what, &mut notices);
+
         for notice in notices {
             let (hold, event) = match notice {
                 Notice::Wanted(hold, wanted) => (hold, SlotEvent::Wanted(wanted)),
@@ -44,6 +49,7 @@ impl World {
                     (hold, event)
                 }
             };
+
             let sidecar = sidecar_of(hold);
             let delay = match self.sidecars[sidecar].notices {
                 Notices::Prompt => LATENCY,
@@ -52,6 +58,7 @@ impl World {
             };
             self.at(delay, Happening::Notified { sidecar, event });
         }
+
         let delay = match fate {
             Some(Fate::AnswerLost) => return,
             Some(Fate::AnswerLate(ms)) => Duration::from_millis(ms),
@@ -67,11 +74,15 @@ impl World {
         );
     }
 
+    /// Executes an action that a sidecar's slot has returned, and checks that it is allowed.
     pub(crate) fn carry_out(&mut self, number: usize, action: SlotAction) {
         match action {
             SlotAction::Call { id, call, timeout } => {
                 let sidecar = &mut self.sidecars[number];
-                assert!(sidecar.calls.is_empty(), "one call at a time");
+                assert!(
+                    sidecar.calls.is_empty(),
+                    "at most one call may be in flight"
+                );
                 sidecar.calls.insert(id, call.clone());
                 let fate = sidecar.fate.take();
                 self.at(
@@ -81,6 +92,7 @@ impl World {
                         call: id,
                     },
                 );
+
                 let after = match fate {
                     Some(Fate::RequestLost) => return,
                     Some(Fate::Refused(category)) => {
@@ -114,19 +126,22 @@ impl World {
                 self.refusals += 1;
                 self.sidecars[number].left_at = self.now;
                 let waiting = self.waiters.remove(&waiter);
+
                 self.refused(waiting.as_ref(), &refusal);
-                // A call that begins now removes its place in the queue.
+
+                // Its queue entry remains until an abandon call, sent now, reaches the server.
                 self.used = self.used.max(self.now.saturating_add(LATENCY));
+
                 let is_known = waiting.is_some() || self.left.remove(&waiter);
-                assert!(is_known, "each waiter is answered once");
+                assert!(is_known, "each waiter must get exactly one response");
             }
             SlotAction::RenewFinished { id, result } => {
                 let lease = self.sidecars[number].renewals.remove(&id);
-                let lease = lease.expect("each renewal is answered once");
+                let lease = lease.expect("each renewal must get exactly one response");
                 if let Ok(deadline) = result {
                     assert!(
                         !deadline.has_passed(self.now),
-                        "a renewal ends in the future"
+                        "a renewed deadline must be in the future"
                     );
                     self.promise(number, lease, deadline);
                 }
@@ -134,7 +149,10 @@ impl World {
             SlotAction::LeaseChanged { lease, change } => match change {
                 LeaseChange::Lost(_) => {
                     self.losses += 1;
-                    assert!(self.lost.insert((number, lease)), "lost once");
+                    assert!(
+                        self.lost.insert((number, lease)),
+                        "a lease must be lost at most once"
+                    );
                     self.leases.remove(&(number, lease));
                     self.lost(number, lease);
                 }
@@ -146,7 +164,7 @@ impl World {
                     }
                     assert!(
                         !self.lost.contains(&(number, lease)),
-                        "lost never becomes held again"
+                        "a lost lease must not change again"
                     );
                 }
             },
@@ -155,11 +173,13 @@ impl World {
     }
 }
 
+/// Returns the response of a server that has rejected the call without applying it.
 fn refused(call: &BackendCall, category: ErrorCategory) -> CallResponse {
     let error = BackendError::new(category, CallOutcome::NotApplied, "the server is loading");
     failed(call, error)
 }
 
+/// Wraps `error` in the response variant that matches the call.
 pub(crate) fn failed(call: &BackendCall, error: BackendError) -> CallResponse {
     match call {
         BackendCall::Acquire(_) => CallResponse::Acquire(Err(error)),

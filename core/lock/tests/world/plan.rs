@@ -1,4 +1,5 @@
-//! The external events of the world: callers and faults.
+//! The steps of a plan, which are the world's external inputs: actions of callers, and injected
+//! faults.
 
 use std::time::Duration;
 
@@ -14,7 +15,10 @@ use crate::{
     server::owner,
 };
 
-/// An external event.
+/// One step of a plan.
+///
+/// `sidecar` is the index of a sidecar. `pick` selects one of the waiters or leases that exist when
+/// the step runs, modulo their number. If there is none, the step does nothing.
 #[derive(Clone, Debug)]
 pub(crate) enum Do {
     Acquire {
@@ -25,6 +29,7 @@ pub(crate) enum Do {
         manual: bool,
         max_hold_ms: u64,
     },
+    /// A waiting caller disconnects.
     Cancel {
         pick: usize,
     },
@@ -39,14 +44,17 @@ pub(crate) enum Do {
     Revoke {
         pick: usize,
     },
+    /// Suspends the sidecar's process for `ms` milliseconds.
     Pause {
         sidecar: usize,
         ms: u64,
     },
+    /// Injects a fault into the sidecar's next backend call.
     Fate {
         sidecar: usize,
         fate: Fate,
     },
+    /// Changes how the server's notifications reach the sidecar from now on.
     Notices {
         sidecar: usize,
         notices: Notices,
@@ -56,14 +64,15 @@ pub(crate) enum Do {
     },
     Shutdown {
         sidecar: usize,
+        /// Selects [`ShutdownMode::Expire`] instead of [`ShutdownMode::Release`].
         is_lapsing: bool,
     },
-    /// A stream of the lease's owner is opened or closed.
+    /// The lease's owner opens or closes a stream.
     Attach {
         pick: usize,
         is_attached: bool,
     },
-    /// The owner asks for the state of its lease.
+    /// The owner reads the state of its lease, which reports the current expiry to it.
     Look {
         pick: usize,
     },
@@ -72,18 +81,19 @@ pub(crate) enum Do {
     },
 }
 
-/// The fault of the next call of a sidecar.
+/// A fault that affects one backend call. Delays are in milliseconds.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Fate {
     RequestLost,
     AnswerLost,
     RequestLate(u64),
     AnswerLate(u64),
-    /// The server answers with an error of this category.
+    /// The server rejects the call with an error of this category.
     Refused(ErrorCategory),
 }
 
 impl World {
+    /// Executes one step of the plan.
     pub(crate) fn act(&mut self, what: Do) {
         match what {
             Do::Acquire {
@@ -104,7 +114,7 @@ impl World {
                 let acquire = NewWaiter {
                     waiter,
                     mode,
-                    ttl: Ttl::try_new(Duration::from_millis(ttl_ms)).expect("a ttl"),
+                    ttl: Ttl::try_new(Duration::from_millis(ttl_ms)).expect("the ttl is in range"),
                     wait_until: self.now.saturating_add(Duration::from_millis(wait_ms)),
                     renew: if manual {
                         RenewMode::Manual
@@ -116,6 +126,7 @@ impl World {
                     owner: owner(),
                     may_retain: true,
                 };
+
                 let waiting = Waiting {
                     sidecar,
                     since: self.now,
@@ -124,21 +135,30 @@ impl World {
                     until: self.now.saturating_add(Duration::from_millis(wait_ms)),
                 };
                 self.waiters.insert(waiter, waiting);
+
                 self.give(sidecar, SlotEvent::Acquire(acquire));
             }
             Do::Cancel { pick } => {
                 if let Some(id) = picked(self.waiters.keys(), pick) {
-                    let sidecar = self.waiters.remove(&id).expect("picked").sidecar;
+                    let sidecar = self
+                        .waiters
+                        .remove(&id)
+                        .expect("the picked waiter exists")
+                        .sidecar;
                     self.sidecars[sidecar].left_at = self.now;
-                    // Its place is removed by a call after the one in flight.
+
+                    // Its queue entry may remain until the call in flight has finished and an
+                    // abandon call has reached the server.
                     self.used = self.used.max(self.now.saturating_add(LATENCY * 3));
-                    // A grant can race with the disconnection only if the sidecar is suspended and has not processed it
-                    // yet.
+
+                    // A grant can race with the disconnect only while the sidecar is suspended,
+                    // because it has not processed the cancellation yet.
                     if self.is_suspended(sidecar) {
                         self.left.insert(id);
                     } else {
                         self.gone.insert(id);
                     }
+
                     self.give(sidecar, SlotEvent::Cancel(id));
                 }
             }
@@ -153,8 +173,10 @@ impl World {
                 if let Some((sidecar, lease)) = picked(self.leases.keys(), pick) {
                     self.made += 1;
                     let id = RenewId(self.made);
-                    let ttl =
-                        ttl_ms.map(|ms| Ttl::try_new(Duration::from_millis(ms)).expect("a ttl"));
+                    let ttl = ttl_ms.map(|ms| {
+                        Ttl::try_new(Duration::from_millis(ms)).expect("the ttl is in range")
+                    });
+
                     self.sidecars[sidecar].renewals.insert(id, lease);
                     self.give(sidecar, SlotEvent::Renew { lease, id, ttl });
                 }
@@ -179,7 +201,7 @@ impl World {
             Do::Fate { sidecar, fate } => self.sidecars[sidecar].fate = Some(fate),
             Do::Notices { sidecar, notices } => self.sidecars[sidecar].notices = notices,
             Do::Drain { sidecar } => {
-                self.give(sidecar, SlotEvent::Drain(LossReason::PolicyRemoved))
+                self.give(sidecar, SlotEvent::Drain(LossReason::PolicyRemoved));
             }
             Do::Shutdown {
                 sidecar,
@@ -190,6 +212,7 @@ impl World {
                 } else {
                     ShutdownMode::Release
                 };
+
                 self.give(sidecar, SlotEvent::Shutdown(farewell));
             }
             Do::Attach { pick, is_attached } => {
@@ -207,6 +230,7 @@ impl World {
                     && !self.is_suspended(sidecar)
                 {
                     self.give(sidecar, SlotEvent::Touch(lease));
+
                     let slot = &mut self.sidecars[sidecar].slot;
                     if let Some(view) = slot.lease(self.now, lease) {
                         slot.record_reported_expiry(lease, view.deadline);
@@ -219,6 +243,7 @@ impl World {
     }
 }
 
+/// Returns the item at index `pick`, modulo the number of items.
 fn picked<'a, T: Copy + 'a>(
     mut from: impl ExactSizeIterator<Item = &'a T>,
     pick: usize,
@@ -231,7 +256,8 @@ fn picked<'a, T: Copy + 'a>(
     }
 }
 
-/// Terms with short times, so that faults take effect within seconds.
+/// Returns a configuration with short timeouts and backoffs, so that faults play out within
+/// seconds.
 pub(crate) fn terms(
     order: QueueOrder,
     lock_delay_ms: u64,

@@ -1,4 +1,4 @@
-//! The simulated world: sidecars, a network that loses and delays messages, and the reference lock.
+//! The state of the simulated world, and the event loop that drives it.
 
 use std::{
     cmp::Reverse,
@@ -23,6 +23,7 @@ use crate::{
     server::Server,
 };
 
+/// An event that is scheduled on the simulated clock.
 #[derive(Debug)]
 pub(crate) enum Happening {
     Do(Do),
@@ -37,6 +38,7 @@ pub(crate) enum Happening {
         call: CallId,
         answer: CallResponse,
     },
+    /// A call's timeout has passed. Ignored if the response arrived first.
     Timeout {
         sidecar: usize,
         call: CallId,
@@ -45,32 +47,39 @@ pub(crate) enum Happening {
         sidecar: usize,
         event: SlotEvent,
     },
+    /// A slot's timer fires.
     Wake {
         sidecar: usize,
     },
+    /// A suspension ends.
     Resume {
         sidecar: usize,
     },
 }
 
+/// A slot, along with the state of its driver and its injected faults.
 pub(crate) struct Sidecar {
     pub(crate) slot: Slot,
     pub(crate) paused_until: Instant,
+    /// The events that arrived while the sidecar was suspended.
     backlog: Vec<SlotEvent>,
+    /// The fault to inject into the next backend call.
     pub(crate) fate: Option<Fate>,
     pub(crate) notices: Notices,
+    /// The calls in flight.
     pub(crate) calls: BTreeMap<CallId, BackendCall>,
     wake: Option<Instant>,
+    /// The lease renewals that have no response yet.
     pub(crate) renewals: BTreeMap<RenewId, LeaseRef>,
     pub(crate) is_draining: bool,
-    /// When the last of its callers left or was refused.
+    /// When one of its waiters last disconnected or was refused.
     pub(crate) left_at: Instant,
-    /// Since when its callers wait while the server has a hold of this sidecar that the slot does not know of. A failed
-    /// call resets it.
+    /// Since when the sidecar has had waiters while the server has a hold that the slot does not
+    /// know about. A failed call resets this.
     pub(crate) unknown_hold_since: Option<Instant>,
 }
 
-/// How the notifications of a sidecar arrive.
+/// How the server's notifications reach a sidecar.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Notices {
     Prompt,
@@ -78,13 +87,15 @@ pub(crate) enum Notices {
     Lost,
 }
 
+/// A caller whose acquire has no response yet.
 #[derive(Clone, Debug)]
 pub(crate) struct Waiting {
     pub(crate) sidecar: usize,
     pub(crate) since: Instant,
     pub(crate) mode: LockMode,
+    /// `false` for a try-lock.
     pub(crate) can_wait: bool,
-    /// How long it waits.
+    /// When the caller times out.
     pub(crate) until: Instant,
 }
 
@@ -92,44 +103,53 @@ pub(crate) struct Waiting {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Promise {
     pub(crate) mode: LockMode,
-    /// The latest expiry that the owner received.
+    /// The latest expiry that was reported to the owner.
     pub(crate) until: Instant,
-    /// The latest expiry that the lease had, whether or not the owner received it.
+    /// The latest deadline that the lease has had, whether or not it was reported.
     pub(crate) reach: Instant,
-    /// Whether a stream notifies the owner of a loss at once.
+    /// Whether the owner has a stream open, on which it learns of a loss immediately.
     pub(crate) is_attached: bool,
 }
 
-/// The world, and the records that its invariants are checked against.
+/// The sidecars, the reference lock and the scheduled events, along with the history that the
+/// invariants are checked against.
 pub(crate) struct World {
     pub(crate) now: Instant,
     pub(crate) order: QueueOrder,
     pub(crate) server: Server,
     pub(crate) sidecars: Vec<Sidecar>,
+    /// The time and sequence number of each scheduled event, earliest first.
     pub(crate) happenings: BinaryHeap<Reverse<(Instant, u64)>>,
+    /// The scheduled events, by sequence number.
     pub(crate) pending: BTreeMap<u64, Happening>,
     pub(crate) sequence: u64,
     pub(crate) waiters: BTreeMap<WaiterId, Waiting>,
-    /// Callers that disconnected while their sidecar was suspended. The registry releases a lease that they are
-    /// granted.
+    /// The callers that disconnected while their sidecar was suspended. If such a caller is granted
+    /// a lease, the world releases it, as the engine would.
     pub(crate) left: BTreeSet<WaiterId>,
-    /// Callers whose disconnection the slot has processed. They are granted nothing.
+    /// The callers whose cancellation the slot has processed. They must not be granted a lease.
     pub(crate) gone: BTreeSet<WaiterId>,
+    /// The last id that was assigned to a waiter or a renewal.
     pub(crate) made: u64,
+    /// The active leases. Like the next two fields, it is keyed by sidecar index and lease.
     pub(crate) leases: BTreeMap<(usize, LeaseRef), LockMode>,
     pub(crate) lost: BTreeSet<(usize, LeaseRef)>,
-    /// The leases that owners rely on and have not released.
+    /// The leases that their owners still rely on, even if the slot has reported them as lost.
     pub(crate) promises: BTreeMap<(usize, LeaseRef), Promise>,
     pub(crate) lock_delay: Duration,
     pub(crate) poll: Duration,
     /// The last instant at which a caller held the key, relied on it or waited for it.
     pub(crate) used: Instant,
-    /// The lock delays after losses: the sidecar, the mode of the lost lease, and the end.
+    /// The lock delay of each lost lease, as `(sidecar, mode of the lease, end of the delay)`.
     pub(crate) quiet: Vec<(usize, LockMode, Instant)>,
+    /// Every fencing token that was granted, with the mode and the time of its grant.
     pub(crate) tokens: BTreeMap<u64, (LockMode, Instant)>,
-    /// Whether the order of service is strict, because nothing fails and all requests are exclusive. With shared
-    /// requests it is not: a sidecar has one place in the queue, that of its first waiter, so an exclusive waiter
-    /// behind a shared one has no place yet.
+    /// Whether waiters must be served strictly in order. This is the case only if nothing fails and
+    /// all requests are exclusive.
+    ///
+    /// Shared requests break the strict order because a sidecar has only one queue entry, which
+    /// belongs to its first waiter. An exclusive waiter behind a shared one is therefore not in the
+    /// backend's queue yet.
     pub(crate) is_strict: bool,
     pub(crate) grants: u32,
     pub(crate) refusals: u32,
@@ -137,15 +157,19 @@ pub(crate) struct World {
     pub(crate) unknowns: u32,
 }
 
+/// The one-way network delay of a message that no fault affects.
 pub(crate) const LATENCY: Duration = Duration::from_millis(2);
 
 impl World {
     pub(crate) fn new(sidecars: usize, terms: SlotConfig) -> Self {
-        let (order, lock_delay, poll) = (terms.order, terms.lock_delay, terms.poll_interval);
+        let order = terms.order;
+        let lock_delay = terms.lock_delay;
+        let poll = terms.poll_interval;
+
         let terms = Arc::new(terms);
         let sidecars = (0..sidecars).map(|number| Sidecar {
             slot: Slot::new(
-                Key::try_new("key").expect("a key"),
+                Key::try_new("key").expect("the key is valid"),
                 Arc::clone(&terms),
                 HoldIdGenerator::new(number as u64 + 1, 1),
             ),
@@ -160,6 +184,7 @@ impl World {
             left_at: Instant::default(),
             unknown_hold_since: None,
         });
+
         Self {
             now: Instant::from_nanos(1_000_000_000_000),
             order,
@@ -188,6 +213,7 @@ impl World {
         }
     }
 
+    /// Schedules an event to occur after `delay`.
     pub(crate) fn at(&mut self, after: Duration, what: Happening) {
         self.sequence += 1;
         self.happenings
@@ -195,9 +221,8 @@ impl World {
         self.pending.insert(self.sequence, what);
     }
 
-    /// Runs a plan, then lets the world settle, and checks the invariants throughout.
+    /// Runs a plan while checking the invariants, and then checks that the world comes to rest.
     pub(crate) fn play(&mut self, plan: Vec<(u64, Do)>) {
-        let mut after = Duration::ZERO;
         self.is_strict = plan.iter().all(|(_, what)| {
             !matches!(
                 what,
@@ -211,13 +236,17 @@ impl World {
                     | Do::Reconnect { .. }
             )
         });
+
+        let mut after = Duration::ZERO;
         for (ms, what) in plan {
             after += Duration::from_millis(ms);
             self.at(after, Happening::Do(what));
         }
         let end = self.now.saturating_add(after);
         self.run_until(end);
-        // From here on there are no new callers and no faults, and every owner releases.
+
+        // From here on, there are no new callers and no new faults, and all owners release their
+        // leases.
         self.run_until(end.saturating_add(Duration::from_secs(1)));
         for _ in 0..200 {
             let held: Vec<_> = self.leases.keys().copied().collect();
@@ -232,76 +261,88 @@ impl World {
                     },
                 );
             }
+
             let next = self.now.saturating_add(Duration::from_secs(1));
             self.run_until(next);
         }
+
         assert!(
             self.waiters.is_empty(),
-            "every waiter is answered: {:?}",
+            "every waiter must get a response: {:?}",
             self.waiters
         );
         for (number, sidecar) in self.sidecars.iter().enumerate() {
             assert!(
                 sidecar.slot.is_idle(),
-                "sidecar {number} is idle at the end: {:?}",
+                "sidecar {number} must be idle at the end: {:?}",
                 sidecar.slot
             );
             assert_eq!(
                 sidecar.slot.next_wake(),
                 None,
-                "an idle slot needs no timer"
+                "an idle slot must not have a timer"
             );
-            assert!(sidecar.renewals.is_empty(), "each renewal is answered");
+            assert!(
+                sidecar.renewals.is_empty(),
+                "every renewal must get a response"
+            );
         }
+
         self.server.expire(self.now);
         assert!(
             self.server.is_empty(),
-            "no hold or place is left at the backend: {:?}",
+            "no hold or queue entry may be left at the backend: {:?}",
             self.server
         );
     }
 
+    /// Handles all events that are scheduled up to `end`, and checks the invariants after each one.
     fn run_until(&mut self, end: Instant) {
         let mut steps = 0;
         while let Some(Reverse((at, sequence))) = self.happenings.peek().copied() {
             if at > end {
                 break;
             }
+
             steps += 1;
             assert!(
                 steps < 5_000,
-                "the slots do not loop: {:?}",
+                "the slots seem to be in a busy loop: {:?}",
                 self.sidecars
                     .iter()
                     .map(|sidecar| &sidecar.slot)
                     .collect::<Vec<_>>()
             );
+
             self.happenings.pop();
             self.now = self.now.max(at);
             let what = self
                 .pending
                 .remove(&sequence)
-                .expect("each event has its entry");
+                .expect("every scheduled event is stored");
             self.happen(what);
+
             self.check();
             self.check_unknown_holds();
+
             let is_waited_for = self.waiters.values().any(|waiting| waiting.can_wait);
             if is_waited_for || !self.promises.is_empty() {
                 self.used = self.used.max(self.now);
             }
         }
+
         self.now = self.now.max(end);
     }
 
-    fn happen(&mut self, what: Happening) {
-        match what {
-            Happening::Do(what) => self.act(what),
+    fn happen(&mut self, event: Happening) {
+        match event {
+            Happening::Do(step) => self.act(step),
             Happening::Arrive {
                 sidecar,
                 call,
-                what,
+                what: request,
                 fate,
-            } => self.serve(sidecar, call, &what, fate),
+            } => self.serve(sidecar, call, &request, fate),
             Happening::Answered {
                 sidecar,
                 call,
@@ -318,10 +359,10 @@ impl World {
                 }
             }
             Happening::Timeout { sidecar, call } => {
-                if let Some(what) = self.sidecars[sidecar].calls.remove(&call) {
+                if let Some(request) = self.sidecars[sidecar].calls.remove(&call) {
                     self.sidecars[sidecar].unknown_hold_since = None;
                     self.unknowns += 1;
-                    let answer = failed(&what, BackendError::timeout());
+                    let answer = failed(&request, BackendError::timeout());
                     self.give(
                         sidecar,
                         SlotEvent::CallFinished {
@@ -343,7 +384,8 @@ impl World {
             }
             Happening::Resume { sidecar } => {
                 if self.sidecars[sidecar].paused_until <= self.now {
-                    // The events from its suspension are processed in order, before new ones.
+                    // Process the events that arrived during the suspension, in order and before
+                    // any new ones.
                     for event in std::mem::take(&mut self.sidecars[sidecar].backlog) {
                         self.give(sidecar, event);
                     }
@@ -352,14 +394,15 @@ impl World {
         }
     }
 
-    /// Whether a sidecar processes events only later: it is suspended, or resumes at this instant and still has a
-    /// backlog.
+    /// Returns whether a sidecar cannot process events now. This includes the instant at which it
+    /// resumes, until it has taken its backlog.
     pub(crate) fn is_suspended(&self, number: usize) -> bool {
         let sidecar = &self.sidecars[number];
         self.now < sidecar.paused_until || !sidecar.backlog.is_empty()
     }
 
-    /// Sends an event to a sidecar, which processes it now or when it resumes, and carries out the actions of its slot.
+    /// Passes an event to a sidecar's slot, executes the resulting actions, and updates the slot's
+    /// timer. If the sidecar is suspended, the event goes to its backlog instead.
     pub(crate) fn give(&mut self, number: usize, event: SlotEvent) {
         let now = self.now;
         let is_suspended = self.is_suspended(number);
@@ -368,16 +411,19 @@ impl World {
             sidecar.backlog.push(event);
             return;
         }
+
         sidecar.is_draining |= matches!(event, SlotEvent::Drain(_) | SlotEvent::Shutdown(_));
         if matches!(event, SlotEvent::Shutdown(ShutdownMode::Release)) {
-            // Its applications have ended, so no owner relies on a lease any more.
+            // The sidecar's applications have exited, so no owner relies on a lease any more.
             self.promises.retain(|(of, _), _| *of != number);
         }
+
         let mut actions = Vec::new();
         sidecar.slot.handle(now, event, &mut actions);
         for action in actions {
             self.carry_out(number, action);
         }
+
         let sidecar = &mut self.sidecars[number];
         let wake = sidecar.slot.next_wake();
         if wake != sidecar.wake {
@@ -390,6 +436,8 @@ impl World {
     }
 }
 
+/// Returns the index of the sidecar that generated a hold id. The upper 64 bits of the id are the
+/// process number, which is the index plus one.
 pub(crate) fn sidecar_of(hold: HoldId) -> usize {
-    usize::try_from(hold.bits() >> 64).expect("a small number") - 1
+    usize::try_from(hold.bits() >> 64).expect("process numbers are small") - 1
 }

@@ -1,5 +1,5 @@
-//! The reference lock: a server that is obviously correct, because it keeps all state in plain maps and decides by
-//! searching them.
+//! The reference lock: a backend that is simple enough to be obviously correct. It keeps all state
+//! in plain maps, and searches them for every decision.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -16,15 +16,18 @@ use pawl_lock::{
     slot::{BackendCall, CallResponse},
 };
 
-/// The server's state of its only key.
+/// The server's state for its single key.
 #[derive(Debug, Default)]
 pub(crate) struct Server {
     holds: BTreeMap<HoldId, Hold>,
     places: BTreeMap<HoldId, Place>,
+    /// The attempts that have been abandoned. A late acquire of such an attempt has no effect.
     abandoned: BTreeSet<HoldId>,
+    /// The end of the lock delay, before which nothing is granted.
     quiet_until: Instant,
     last_token: u64,
-    /// Whether a free key is granted to the place at the head, and not only reserved for it.
+    /// Whether a free key is handed over to the first queue entry. Otherwise the key is only
+    /// reserved for that entry, whose sidecar must repeat its acquire.
     pub(crate) grants_to_places: bool,
 }
 
@@ -39,11 +42,14 @@ struct Hold {
 
 #[derive(Clone, Copy, Debug)]
 struct Place {
+    /// When the waiter arrived. The queue is ordered by this instant.
     since: Instant,
     until: Instant,
     mode: LockMode,
+    /// The ttl of the hold that a handover to this entry creates.
     ttl: Duration,
     lock_delay: Duration,
+    /// The sequence number of the last request that wrote this entry.
     request: u32,
     may_idle: bool,
 }
@@ -51,16 +57,18 @@ struct Place {
 /// A notification from the server to a sidecar.
 #[derive(Debug)]
 pub(crate) enum Notice {
-    /// To a holder: another sidecar waits.
+    /// Tells a holder that another sidecar is waiting.
     Wanted(HoldId, RemoteWaiter),
-    /// To a waiter: the key may be free for it.
+    /// Tells a waiter that the key may be free for it.
     Turn(HoldId),
-    /// To a waiter: after this request, its place was granted the key.
+    /// Tells a waiter that the key was handed over to its queue entry. The number is the entry's
+    /// last sequence number.
     Granted(HoldId, u32, HoldGrant),
 }
 
 impl Server {
-    /// Removes the holds and places that have expired at `now`.
+    /// Removes the holds and queue entries that have expired by `now`. An expired hold starts its
+    /// lock delay.
     pub(crate) fn expire(&mut self, now: Instant) {
         let quiet = &mut self.quiet_until;
         self.holds.retain(|_, hold| {
@@ -70,28 +78,32 @@ impl Server {
             }
             is_alive
         });
+
         self.places.retain(|_, place| now < place.until);
     }
 
-    /// Whether there are neither holds nor places.
+    /// Returns whether there are neither holds nor queue entries.
     pub(crate) fn is_empty(&self) -> bool {
         self.holds.is_empty() && self.places.is_empty()
     }
 
-    /// The holds that are valid at `now`.
+    /// Returns the ids of the holds that are valid at `now`.
     pub(crate) fn holders(&self, now: Instant) -> impl Iterator<Item = HoldId> {
-        let alive = self.holds.iter().filter(move |(_, hold)| now < hold.until);
-        alive.map(|(id, _)| *id)
+        self.holds
+            .iter()
+            .filter(move |(_, hold)| now < hold.until)
+            .map(|(id, _)| *id)
     }
 
-    /// When the last lock delay ends if no hold is renewed or released.
+    /// Returns when the last lock delay would end if all holds were left to expire.
     pub(crate) fn quiet_by(&self) -> Instant {
-        let ends = self.holds.values();
-        ends.map(|hold| hold.until.saturating_add(hold.lock_delay))
+        self.holds
+            .values()
+            .map(|hold| hold.until.saturating_add(hold.lock_delay))
             .fold(self.quiet_until, Instant::max)
     }
 
-    /// Executes a call.
+    /// Executes a backend call, and appends the resulting notifications to `notifications`.
     pub(crate) fn apply(
         &mut self,
         now: Instant,
@@ -99,6 +111,7 @@ impl Server {
         notices: &mut Vec<Notice>,
     ) -> CallResponse {
         self.expire(now);
+
         match call {
             BackendCall::Acquire(request) => {
                 CallResponse::Acquire(Ok(self.acquire(now, request, notices)))
@@ -135,6 +148,8 @@ impl Server {
             may_idle,
         } = request;
         let until = now.saturating_add(ttl.as_duration());
+
+        // A repeated acquire extends the hold that the attempt already has.
         if let Some(held) = self.holds.get_mut(hold) {
             held.until = held.until.max(until);
             let token = held.token;
@@ -143,6 +158,9 @@ impl Server {
         if self.abandoned.contains(hold) {
             return AcquireResponse::Busy(BusyInfo::default());
         }
+
+        // Grant the key unless a conflicting hold, an older queue entry or the lock delay prevents
+        // it.
         let since = place.map(|place| now.saturating_sub(place.age));
         let is_held = self
             .holds
@@ -154,6 +172,7 @@ impl Server {
                     && since.is_none_or(|since| (other.since, id) < (since, hold))
                     && !(other.mode.is_compatible(*mode) && is_head_shared(&self.places, other))
             });
+
         if !is_held && !is_behind && now >= self.quiet_until {
             self.places.remove(hold);
             self.last_token += 1;
@@ -168,9 +187,12 @@ impl Server {
                     may_idle: *may_idle,
                 },
             );
+
             self.notify_head(now, notices);
             return self.granted(now, *hold, *mode, token);
         }
+
+        // The key is busy. Update the attempt's queue entry, and notify the holders.
         match place {
             None => {
                 self.places.remove(hold);
@@ -190,6 +212,7 @@ impl Server {
                         may_idle: *may_idle,
                     },
                 );
+
                 let wanted = RemoteWaiter {
                     mode: *mode,
                     age: place.age,
@@ -201,13 +224,14 @@ impl Server {
                 );
             }
         }
+
         let mut in_the_way = self
             .holds
             .values()
             .filter(|other| !other.mode.is_compatible(*mode));
         AcquireResponse::Busy(BusyInfo {
             holder: in_the_way.next().map(|other| Holder {
-                owner: Owner::try_new("another").expect("a name"),
+                owner: Owner::try_new("another").expect("the owner name is valid"),
                 mode: other.mode,
                 token: None,
                 held_for: None,
@@ -221,7 +245,7 @@ impl Server {
     }
 
     fn granted(&self, now: Instant, hold: HoldId, mode: LockMode, token: u64) -> AcquireResponse {
-        let token = BackendToken::try_new(token).expect("a handful of tokens");
+        let token = BackendToken::try_new(token).expect("tokens stay small");
         AcquireResponse::Granted(HoldGrant {
             token,
             previous: BackendToken::try_new(token.get() - 1).ok(),
@@ -231,12 +255,14 @@ impl Server {
         })
     }
 
+    /// Returns the oldest waiter whose mode conflicts with the given hold.
     fn wanted(&self, now: Instant, hold: HoldId, mode: LockMode) -> Option<RemoteWaiter> {
         let in_the_way = self
             .places
             .iter()
             .filter(|(id, place)| **id != hold && !place.mode.is_compatible(mode));
         let (_, oldest) = in_the_way.min_by_key(|(id, place)| (place.since, **id))?;
+
         Some(RemoteWaiter {
             mode: oldest.mode,
             age: now.saturating_since(oldest.since),
@@ -250,11 +276,12 @@ impl Server {
                 held.until = held
                     .until
                     .max(now.saturating_add(request.ttl.as_duration()));
+
                 let mode = held.mode;
                 let token = request.needs_new_token.then(|| {
                     self.last_token += 1;
                     held.token = self.last_token;
-                    BackendToken::try_new(self.last_token).expect("a handful of tokens")
+                    BackendToken::try_new(self.last_token).expect("tokens stay small")
                 });
                 RenewResponse::Extended {
                     token,
@@ -280,6 +307,7 @@ impl Server {
         ReleaseResponse { was_owner, next }
     }
 
+    /// Converts a queue entry into a hold, and notifies its sidecar.
     fn grant_to_place(
         &mut self,
         now: Instant,
@@ -297,6 +325,7 @@ impl Server {
             may_idle: place.may_idle,
         };
         self.holds.insert(id, hold);
+
         let AcquireResponse::Granted(granted) = self.granted(now, id, place.mode, self.last_token)
         else {
             return;
@@ -304,10 +333,13 @@ impl Server {
         notices.push(Notice::Granted(id, place.request, granted));
     }
 
+    /// Hands a free key over to the first queue entry if possible. Otherwise, tells the waiters at
+    /// the head of the queue that the key may be free.
     fn notify_head(&mut self, now: Instant, notices: &mut Vec<Notice>) {
         let Some(head) = self.places.values().map(|place| place.since).min() else {
             return;
         };
+
         if self.grants_to_places && self.holds.is_empty() && now >= self.quiet_until {
             let first = self.places.iter().find(|(_, place)| place.since == head);
             if let Some((id, place)) = first
@@ -317,6 +349,7 @@ impl Server {
                 return;
             }
         }
+
         let shared_head = self
             .places
             .values()
@@ -329,7 +362,8 @@ impl Server {
     }
 }
 
-/// Whether `place` and all places before it are shared, so that another shared request need not wait for it.
+/// Returns whether `entry` and all entries ahead of it are shared. If so, another shared request
+/// does not have to wait for it.
 fn is_head_shared(places: &BTreeMap<HoldId, Place>, place: &Place) -> bool {
     places
         .values()
@@ -337,7 +371,7 @@ fn is_head_shared(places: &BTreeMap<HoldId, Place>, place: &Place) -> bool {
         .all(|other| other.mode == LockMode::Shared)
 }
 
-/// The owner name of every waiter.
+/// Returns the owner name that all waiters use.
 pub(crate) fn owner() -> Owner {
-    Owner::try_new("test").expect("a name")
+    Owner::try_new("test").expect("the owner name is valid")
 }
