@@ -1,10 +1,11 @@
-//! The admin server: `/livez`, `/readyz`, `/metrics`, `/status`. It is read-only: without lock actions it may listen on
-//! every address of the pod.
+//! The admin server, which serves `/livez`, `/readyz`, `/metrics` and `/status`. It is read-only
+//! and offers no lock operations, so it is safe to listen on every address of the pod.
 //!
-//! # Bounds
-//! HTTP/1.1 without keep-alive, one request per connection. There are at most [`MAX_CONNECTIONS`]; a further one closes
-//! the oldest, so that idle connections cannot block the kubelet's probes. A request head may take five seconds and 16
-//! KiB, a connection ten seconds.
+//! # Limits
+//! The server speaks HTTP/1.1 without keep-alive, so each connection carries one request. When
+//! [`MAX_CONNECTIONS`] are open, a new connection closes the oldest, so that idle connections
+//! cannot block the kubelet's probes. A request head must arrive within five seconds and fit in 16
+//! KiB. A connection is closed after ten seconds.
 
 use std::collections::VecDeque;
 use std::convert::Infallible;
@@ -30,7 +31,7 @@ mod readiness;
 
 pub use readiness::{Concern, Latch, Readiness};
 
-/// The largest number of open connections.
+/// The maximum number of open connections.
 pub const MAX_CONNECTIONS: usize = 64;
 
 const HEAD_TIMEOUT: Duration = Duration::from_secs(5);
@@ -38,16 +39,16 @@ const CONNECTION_LIFE: Duration = Duration::from_secs(10);
 const MAX_HEADERS: usize = 64;
 const MAX_HEAD_BYTES: usize = 16 * 1024;
 
-/// The time that requests in progress get to finish after shutdown begins.
+/// How long in-flight requests may take to finish after shutdown begins.
 const SHUTDOWN_GRACE: Duration = Duration::from_millis(200);
 
-/// The pause after the system had no file descriptor left for a new connection.
+/// How long to pause after a failed `accept`, which usually means that file descriptors ran out.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
-/// The source of `/status`. It is called on the event loop for each request, so it must not block. Closures implement
-/// it.
+/// Produces the body of `/status`. It is called on the event loop for each request, so it must not
+/// block. It is implemented for closures.
 pub trait StatusSource: Send + Sync + 'static {
-    /// The state as JSON, without secrets and lease ids.
+    /// Returns the daemon's state as JSON. It must not contain secrets or lease ids.
     fn status(&self) -> Value;
 }
 
@@ -57,7 +58,7 @@ impl<F: Fn() -> Value + Send + Sync + 'static> StatusSource for F {
     }
 }
 
-/// The contents of the admin server. Cheap to clone.
+/// The data that the admin server's endpoints expose. Cheap to clone.
 #[derive(Clone)]
 pub struct Admin {
     readiness: Readiness,
@@ -78,13 +79,14 @@ impl Admin {
 
 impl std::fmt::Debug for Admin {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Admin")
+        f.debug_struct("AdminState")
             .field("readiness", &self.readiness)
             .finish_non_exhaustive()
     }
 }
 
-/// A bound admin server. It answers no request before [`AdminServer::run`].
+/// An admin server that is bound to its address. It serves no request until [`AdminServer::run`] is
+/// called.
 #[derive(Debug)]
 pub struct AdminServer {
     listener: TcpListener,
@@ -93,17 +95,18 @@ pub struct AdminServer {
 }
 
 impl AdminServer {
-    /// Binds the address. Port 0 lets the system choose one, see [`AdminServer::local_addr`]. `[::]` means every address of both
-    /// families, see [`listen`].
+    /// Binds to `address`. With port 0 the system chooses a port (see [`AdminServer::local_addr`]).
+    /// `[::]` means every IPv4 and IPv6 address (see [`listen`]).
     ///
     /// # Errors
-    /// When the address cannot be bound.
+    /// Fails if the address cannot be bound.
     ///
     /// # Panics
-    /// Outside of a runtime of tokio.
+    /// Panics if called outside a tokio runtime.
     pub fn bind(address: SocketAddr, admin: Admin) -> io::Result<Self> {
         let listener = listen(address)?;
         let address = listener.local_addr()?;
+
         Ok(Self {
             listener,
             address,
@@ -111,17 +114,21 @@ impl AdminServer {
         })
     }
 
-    /// The address that it listens on.
+    /// Returns the bound address, including the port that the system chose.
     pub const fn local_addr(&self) -> SocketAddr {
         self.address
     }
 
-    /// Serves until `shutdown` completes, then gives requests in progress 200 ms. Leaves no task behind. Shut it down
-    /// last, so that probes and scrapes are answered while the daemon drains.
+    /// Serves until `shutdown` completes, then gives in-flight requests 200 ms to finish. No task
+    /// outlives this call.
+    ///
+    /// Shut this server down last, so that probes and scrapes still succeed while the daemon
+    /// drains.
     pub async fn run(self, shutdown: impl Future<Output = ()>) {
         let mut connections = JoinSet::new();
         let mut oldest_first: VecDeque<AbortHandle> = VecDeque::with_capacity(MAX_CONNECTIONS);
         let mut shutdown = pin!(shutdown);
+
         loop {
             let accepted = tokio::select! {
                 biased;
@@ -129,8 +136,11 @@ impl AdminServer {
                 Some(_) = connections.join_next() => continue,
                 accepted = self.listener.accept() => accepted,
             };
+
             match accepted {
                 Ok((stream, _)) => {
+                    // At the limit, first forget the connections that have finished. If that frees
+                    // no room, close the oldest one.
                     if oldest_first.len() >= MAX_CONNECTIONS {
                         oldest_first.retain(|connection| !connection.is_finished());
                     }
@@ -139,23 +149,26 @@ impl AdminServer {
                     {
                         oldest.abort();
                     }
+
                     oldest_first.push_back(connections.spawn(serve(stream, self.admin.clone())));
                 }
                 Err(error) => {
-                    tracing::warn!(%error, "the admin server cannot accept a connection");
+                    tracing::warn!(%error, "failed to accept an admin connection");
                     tokio::time::sleep(ACCEPT_PAUSE).await;
                 }
             }
         }
+
         drop(self.listener);
         let ended = async { while connections.join_next().await.is_some() {} };
-        // Connections that are still open after this time are aborted below.
+        // Connections that are still open after the grace period are aborted below.
         let _ = tokio::time::timeout(SHUTDOWN_GRACE, ended).await;
         connections.shutdown().await;
     }
 }
 
-/// Serves one connection. An error is the client's fault, so it is logged at debug level and ends only this connection.
+/// Serves one connection. Errors are caused by the client and affect only this connection, so they
+/// are logged at debug level.
 async fn serve(stream: TcpStream, admin: Admin) {
     let service = service_fn(move |request: Request<hyper::body::Incoming>| {
         let response = admin.answer(request.method(), request.uri().path());
@@ -168,6 +181,7 @@ async fn serve(stream: TcpStream, admin: Admin) {
         .max_buf_size(MAX_HEAD_BYTES)
         .keep_alive(false)
         .serve_connection(TokioIo::new(stream), service);
+
     match tokio::time::timeout(CONNECTION_LIFE, connection).await {
         Ok(Ok(())) => {}
         Ok(Err(error)) => tracing::debug!(%error, "an admin connection failed"),

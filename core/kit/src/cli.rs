@@ -15,7 +15,7 @@ use crate::{
 const LOG_FORMAT: Setting = Setting::new("--log-format", "PAWL_LOG_FORMAT");
 const LOG_LEVEL: Setting = Setting::new("--log-level", "PAWL_LOG_LEVEL");
 
-/// The settings of the log.
+/// The logging flags.
 #[derive(Args, Debug)]
 pub struct LogArgs {
     /// Format of log lines: text or json
@@ -38,14 +38,16 @@ pub struct LogArgs {
     log_level: String,
 }
 
-/// Parses the command line and the environment. An empty variable counts as unset, because templates write one for a value that is
-/// not given.
+/// Parses the command line and the environment. An empty variable is treated as unset, because
+/// templates render a missing value as an empty string.
 ///
 /// # Errors
-/// The exit code, after help or an explanation was printed: 0 for `--help` and `--version`, 64 for arguments that cannot be used.
+/// Prints the help or the error message, and returns the code to exit with: 0 for `--help` and
+/// `--version`, and 64 for invalid arguments.
 pub fn parse<A: Parser>(args: impl IntoIterator<Item = OsString>) -> Result<A, ExitCode> {
     let matches = without_empty_variables(A::command()).try_get_matches_from(args);
     let parsed = matches.and_then(|matches| A::from_arg_matches(&matches));
+
     parsed.map_err(|error| {
         // Fails only if standard error is closed.
         let _ = error.print();
@@ -57,6 +59,7 @@ pub fn parse<A: Parser>(args: impl IntoIterator<Item = OsString>) -> Result<A, E
     })
 }
 
+/// Stops `command` and its subcommands from reading environment variables that are set but empty.
 fn without_empty_variables(command: Command) -> Command {
     let is_empty = |name: &OsStr| std::env::var_os(name).is_some_and(|value| value.is_empty());
     command
@@ -68,10 +71,10 @@ fn without_empty_variables(command: Command) -> Command {
 }
 
 impl LogArgs {
-    /// Checks both settings.
+    /// Validates and parses both flags.
     ///
     /// # Errors
-    /// [`ConfigError`] for the one that is invalid.
+    /// Returns a [`ConfigError`] for the first flag that is invalid.
     pub fn check(&self) -> Result<(LogFormat, LogFilter), ConfigError> {
         let format = match self.log_format.as_str() {
             "text" => LogFormat::Text,
@@ -84,11 +87,13 @@ impl LogArgs {
                 ));
             }
         };
+
         let filter = self.log_level.parse().map_err(|error: String| {
             let remedy =
                 "give error, warn, info, debug or trace, or a list such as info,hyper=debug";
             ConfigError::new(LOG_LEVEL, error, remedy)
         })?;
+
         Ok((format, filter))
     }
 }

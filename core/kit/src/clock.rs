@@ -1,8 +1,9 @@
-//! The clock seam: the only code that reads the system's clocks.
+//! The daemons' source of time, which tests and simulations can replace.
 //!
-//! Lock decisions depend on [`pawl_lock::Instant`], nanoseconds of `CLOCK_BOOTTIME`. It never goes back, and it counts
-//! the time in which the machine was suspended, so a holder that was suspended finds that its deadline has passed. Wall
-//! time ([`WallTime`]) may jump and is for display only.
+//! Lock decisions use [`pawl_lock::Instant`], which counts nanoseconds on `CLOCK_BOOTTIME`. That
+//! clock never goes back and keeps counting while the machine is suspended, so a holder that
+//! resumes from a suspension sees that its deadline has passed. Wall time ([`WallTime`]) may jump,
+//! so no lease depends on it.
 
 use std::{fmt, str::FromStr, sync::Arc, time::Duration};
 
@@ -11,23 +12,24 @@ use rustix::time::{ClockId, clock_gettime};
 use serde::{Serialize, Serializer};
 use tokio::sync::watch;
 
-/// The longest time for which [`Clock::sleep_until`] sleeps before it reads the boot clock again.
+/// The maximum time that [`Clock::sleep_until`] sleeps before it reads the boot clock again.
 const RECHECK: Duration = Duration::from_secs(1);
 
-/// The start of a manual clock. It is not zero, so that a test can use earlier instants.
+/// The initial time of a manual clock. It is not zero, so that tests can use earlier instants.
 const MANUAL_START: Duration = Duration::from_hours(1);
 
-/// The wall time that a manual clock shows at its start: 2026-01-01T00:00:00Z.
+/// The initial wall time of a manual clock, in Unix seconds: 2026-01-01T00:00:00Z.
 const MANUAL_WALL_START: i64 = 1_767_225_600;
 
-/// A clock. Cheap to clone; all clones of a manual clock show the same time.
+/// A source of boot time and wall time. Cheap to clone; all clones of a manual clock show the same
+/// time.
 #[derive(Clone)]
 pub struct Clock(Source);
 
 #[derive(Clone)]
 enum Source {
     System,
-    /// Nanoseconds since boot, as the [`ManualClockHandle`] sets them.
+    /// Nanoseconds since boot, as set by the [`ManualClockHandle`].
     Manual(watch::Receiver<u64>),
     Simulated(Arc<dyn Fn() -> Instant + Send + Sync>),
 }
@@ -38,33 +40,37 @@ impl fmt::Debug for Clock {
     }
 }
 
-/// Moves a manual clock. After it is dropped the clock stands still.
+/// Advances a manual clock. Once the handle is dropped, the clock stops for good.
 #[derive(Debug)]
 pub struct ManualClockHandle(watch::Sender<u64>);
 
-/// How often the clocks are read for one estimate of the wall time.
+/// The maximum number of samples that [`Clock::wall_at`] takes for one estimate.
 const MAX_READS: usize = 8;
-/// Reading the clocks takes less than this if nothing interrupts it.
+
+/// A sample of both clocks that took less than this is assumed not to have been interrupted.
 const UNINTERRUPTED: Duration = Duration::from_micros(50);
 
 impl Clock {
-    /// The machine's clock: `CLOCK_BOOTTIME`, see `clock_gettime(2)`.
+    /// Returns the machine's clock, `CLOCK_BOOTTIME` (see `clock_gettime(2)`).
     pub const fn system() -> Self {
         Self(Source::System)
     }
 
-    /// A clock for tests that only its [`ManualClockHandle`] moves. It starts one hour after boot, at 2026-01-01T00:00:00Z.
+    /// Creates a clock for tests, which advances only through its [`ManualClockHandle`]. It starts
+    /// one hour after boot, at 2026-01-01T00:00:00Z.
     pub fn manual() -> (Self, ManualClockHandle) {
         let (hand, shown) = watch::channel(nanos(MANUAL_START));
         (Self(Source::Manual(shown)), ManualClockHandle(hand))
     }
 
-    /// A clock for simulations that shows what `now` returns. Its wall time begins in 1970.
+    /// Creates a clock for simulations, which gets its time from `now`. Its wall time starts at the
+    /// Unix epoch.
     pub fn simulated(now: impl Fn() -> Instant + Send + Sync + 'static) -> Self {
         Self(Source::Simulated(Arc::new(now)))
     }
 
-    /// The current instant, for lock decisions. It never goes back, and it counts suspended time.
+    /// Returns the current instant, for lock decisions. It never goes back, and it includes the
+    /// time spent suspended.
     pub fn now(&self) -> Instant {
         match &self.0 {
             Source::System => {
@@ -78,7 +84,7 @@ impl Clock {
         }
     }
 
-    /// The wall time. It may jump, so no lease may depend on it.
+    /// Returns the wall time. It may jump, so no lease may depend on it.
     pub fn wall(&self) -> WallTime {
         match &self.0 {
             Source::System => WallTime(jiff::Timestamp::now()),
@@ -93,16 +99,20 @@ impl Clock {
         }
     }
 
-    /// An estimate of the wall time at the instant `at`. Estimates of one instant agree within a fraction of a millisecond, unless
-    /// the wall clock is set.
+    /// Estimates the wall time at the instant `at`. An instant in the past is treated as now.
+    ///
+    /// Estimates for the same instant agree to within a fraction of a millisecond, unless the wall
+    /// clock is set between them.
     pub fn wall_at(&self, at: Instant) -> WallTime {
-        // The thread may be interrupted between reading the two clocks, and the estimate would be wrong by that time.
+        // If the thread is preempted between reading the two clocks, the estimate is off by that
+        // time. So take several samples, and use the one that took the least time.
         let mut closest: Option<(Duration, WallTime, Instant)> = None;
         for _ in 0..MAX_READS {
             let before = self.now();
             let wall = self.wall();
             let after = self.now();
             let between = after.saturating_since(before);
+
             if closest.is_none_or(|(known, ..)| between < known) {
                 closest = Some((between, wall, after));
             }
@@ -110,23 +120,25 @@ impl Clock {
                 break;
             }
         }
+
         let (_, wall, now) = closest.unwrap_or_else(|| (Duration::ZERO, self.wall(), self.now()));
         wall.plus(at.saturating_since(now))
     }
 
-    /// The wall time at which the boot clock started. It changes only when the wall clock is set.
+    /// Returns the wall time at which the boot clock started. It changes only when the wall clock
+    /// is set.
     pub fn boot(&self) -> WallTime {
         let now = self.now();
         self.wall_at(now)
             .minus(Duration::from_nanos(now.as_nanos()))
     }
 
-    /// Waits until this clock shows `deadline` or later. Returns at once if it already does.
+    /// Waits until this clock reaches `deadline`. Returns immediately if it already has.
     ///
-    /// Tokio's timers run on `CLOCK_MONOTONIC`, which stands still while the machine is suspended. So this sleeps for
-    /// at most a second at a time and then reads the boot clock. It never returns early, and after a suspension it
-    /// returns at most a second late. The caller must read [`Clock::now`] again afterwards and must not assume that it
-    /// is the deadline.
+    /// Tokio's timers run on `CLOCK_MONOTONIC`, which stops while the machine is suspended. This
+    /// method therefore sleeps for at most a second at a time and then checks the boot clock. It
+    /// never returns early, and after a suspension it returns at most a second late. The caller
+    /// must read [`Clock::now`] afterwards instead of assuming that the time equals the deadline.
     ///
     /// Cancel safe: its only state is the deadline.
     pub async fn sleep_until(&self, deadline: Instant) {
@@ -145,14 +157,15 @@ impl Clock {
                     .await
                     .is_ok();
                 if !reached {
-                    // Without its hand the clock never reaches this instant.
+                    // The handle was dropped, so the clock will never reach the deadline.
                     std::future::pending::<()>().await;
                 }
             }
         }
     }
 
-    /// Waits for `by` on this clock, counted from the call. Cancel safe. See [`Clock::sleep_until`].
+    /// Waits until `duration` has passed on this clock, counted from this call and not from the
+    /// first poll. Cancel safe. See [`Clock::sleep_until`].
     pub fn sleep(&self, by: Duration) -> impl Future<Output = ()> + Send + 'static {
         let clock = self.clone();
         let deadline = clock.now().saturating_add(by);
@@ -161,7 +174,7 @@ impl Clock {
 }
 
 impl ManualClockHandle {
-    /// Moves the clock ahead by `by`, and wakes the sleepers whose deadline it reaches.
+    /// Advances the clock by `duration`, and wakes the sleepers whose deadline is reached.
     pub fn advance(&self, by: Duration) {
         self.0
             .send_modify(|shown| *shown = shown.saturating_add(nanos(by)));
@@ -173,37 +186,37 @@ impl ManualClockHandle {
 pub struct WallTime(jiff::Timestamp);
 
 impl WallTime {
-    /// This time plus `by`; saturates at the end of the range (year 9999).
+    /// Adds `duration`, saturating at the end of the range (the year 9999).
     #[must_use]
     pub fn plus(self, by: Duration) -> Self {
         Self(self.0.saturating_add(by).unwrap_or(jiff::Timestamp::MAX))
     }
 
-    /// This time minus `by`; saturates at the start of the range.
+    /// Subtracts `duration`, saturating at the start of the range.
     #[must_use]
     pub fn minus(self, by: Duration) -> Self {
         Self(self.0.saturating_sub(by).unwrap_or(jiff::Timestamp::MIN))
     }
 
-    /// The time from `earlier` until this one; zero if it is not earlier.
+    /// Returns the time elapsed since `earlier`, or zero if `earlier` is the later time.
     pub fn saturating_since(self, earlier: Self) -> Duration {
         Duration::try_from(self.0.duration_since(earlier.0)).unwrap_or_default()
     }
 
-    /// The format of HTTP headers, `Sun, 06 Nov 1994 08:49:37 GMT` (RFC 9110, 5.6.7); empty outside the years 0 to
-    /// 9999.
+    /// Formats the time for an HTTP header, as in `Sun, 06 Nov 1994 08:49:37 GMT` (RFC 9110,
+    /// 5.6.7). Returns an empty string outside the years 0 to 9999.
     pub fn to_http_date(self) -> String {
         jiff::fmt::rfc2822::DateTimePrinter::new()
             .timestamp_to_rfc9110_string(&self.0)
             .unwrap_or_default()
     }
 
-    /// Milliseconds since 1970; may be negative.
+    /// Returns the milliseconds since the Unix epoch, which may be negative.
     pub fn unix_millis(self) -> i64 {
         self.0.as_millisecond()
     }
 
-    /// Seconds since 1970, for metrics; may be negative.
+    /// Returns the seconds since the Unix epoch, which may be negative. Used for metrics.
     pub fn unix_seconds(self) -> i64 {
         self.0.as_second()
     }
@@ -212,7 +225,7 @@ impl WallTime {
 impl FromStr for WallTime {
     type Err = jiff::Error;
 
-    /// Reads RFC 3339.
+    /// Parses an RFC 3339 timestamp.
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         text.parse().map(Self)
     }
@@ -248,6 +261,7 @@ mod tests {
             (shown - uptime).abs() < 2.0,
             "{shown} against /proc/uptime {uptime}"
         );
+
         let mut last = clock.now();
         for _ in 0..10_000 {
             let next = clock.now();
@@ -256,8 +270,9 @@ mod tests {
         }
     }
 
-    /// A test cannot suspend the machine. Instead, a time namespace sets the boot clock a day ahead of the monotonic
-    /// clock, as a suspension of a day would. /proc/uptime shows the boot clock.
+    /// A test cannot suspend the machine. Instead, it uses a time namespace to set the boot clock a
+    /// day ahead of the monotonic clock, as a day's suspension would. It then reruns the test
+    /// above, which compares the clock with the boot clock in /proc/uptime.
     #[test]
     fn time_spent_suspended_counts() {
         let output = std::process::Command::new("unshare")
@@ -268,7 +283,8 @@ mod tests {
                 "clock::tests::the_system_clock_is_the_boot_clock_and_never_goes_back",
             ])
             .output()
-            .expect("unshare of the package util-linux");
+            .expect("unshare, from the package util-linux, is installed");
+
         let text = String::from_utf8_lossy(&output.stdout);
         let failed = String::from_utf8_lossy(&output.stderr);
         assert!(
@@ -294,6 +310,7 @@ mod tests {
         let start = clock.now();
         let mut sleeper = tokio::task::JoinSet::new();
         sleeper.spawn(clock.sleep(Duration::from_secs(10)));
+
         hand.advance(Duration::from_millis(9_999));
         tokio::task::yield_now().await;
         assert!(sleeper.try_join_next().is_none());
@@ -301,35 +318,42 @@ mod tests {
             clock.now().saturating_since(start),
             Duration::from_millis(9_999)
         );
+
         hand.advance(Duration::from_millis(1));
         sleeper.join_next().await.unwrap().unwrap();
         assert_eq!(clock.now().saturating_since(start), Duration::from_secs(10));
     }
 
-    /// More threads than processors interrupt each other between any two lines.
+    /// Runs more threads than there are processors, so that threads are preempted at arbitrary
+    /// points, including between the reads of the two clocks.
     #[test]
     fn estimates_of_an_instant_agree_on_a_busy_machine() {
         let clock = Clock::system();
         let at = clock.now().saturating_add(Duration::from_mins(1));
         let threads = std::thread::available_parallelism().map_or(4, usize::from) * 4;
-        let estimate = || {
+
+        let estimate_range = || {
             let start = clock.now();
-            let mut seen = (i64::MAX, i64::MIN);
+            let mut min = i64::MAX;
+            let mut max = i64::MIN;
             while clock.now().saturating_since(start) < Duration::from_millis(300) {
                 let estimate = clock.wall_at(at).unix_millis();
-                seen = (seen.0.min(estimate), seen.1.max(estimate));
+                min = min.min(estimate);
+                max = max.max(estimate);
             }
-            seen
+            (min, max)
         };
-        let seen: Vec<(i64, i64)> = std::thread::scope(|scope| {
-            let running: Vec<_> = (0..threads).map(|_| scope.spawn(estimate)).collect();
+
+        let ranges: Vec<(i64, i64)> = std::thread::scope(|scope| {
+            let running: Vec<_> = (0..threads).map(|_| scope.spawn(estimate_range)).collect();
             running
                 .into_iter()
                 .map(|thread| thread.join().unwrap())
                 .collect()
         });
-        let first = seen.iter().map(|seen| seen.0).min().unwrap();
-        let last = seen.iter().map(|seen| seen.1).max().unwrap();
+
+        let first = ranges.iter().map(|(min, _)| *min).min().unwrap();
+        let last = ranges.iter().map(|(_, max)| *max).max().unwrap();
         assert!(last - first <= 1, "{} ms apart", last - first);
     }
 
@@ -337,14 +361,17 @@ mod tests {
     fn wall_time_is_rfc_3339_in_utc_with_milliseconds() {
         let (clock, hand) = Clock::manual();
         assert_eq!(clock.wall().to_string(), "2026-01-01T00:00:00.000Z");
+
         hand.advance(Duration::from_micros(61_234_567));
         assert_eq!(clock.wall().to_string(), "2026-01-01T00:01:01.234Z");
         assert_eq!(clock.wall().to_http_date(), "Thu, 01 Jan 2026 00:01:01 GMT");
+
         let later = clock.now().saturating_add(Duration::from_secs(1));
         assert_eq!(
             serde_json::to_string(&clock.wall_at(later)).unwrap(),
             r#""2026-01-01T00:01:02.234Z""#
         );
+
         let passed = Duration::from_micros(61_234_567);
         assert_eq!(
             clock.wall().minus(passed).to_string(),
@@ -354,14 +381,17 @@ mod tests {
             clock.wall().plus(Duration::MAX).to_string().get(..4),
             Some("9999")
         );
+
         let boot = clock.boot();
         hand.advance(Duration::from_secs(5));
         assert_eq!(clock.boot(), boot);
         let since_boot = Duration::from_nanos(clock.now().as_nanos());
         assert_eq!(clock.wall().saturating_since(boot), since_boot);
         assert_eq!(boot.saturating_since(clock.wall()), Duration::ZERO);
+
         let read: WallTime = "2026-01-01T00:01:06.234567Z".parse().unwrap();
         assert_eq!(read, clock.wall());
+
         let now = Clock::system().wall().unix_seconds();
         assert!(now > MANUAL_WALL_START - 86_400 * 365, "{now}");
     }

@@ -1,8 +1,7 @@
-//! Configuration errors that name the setting and the remedy, and functions that validate settings before any socket is
-//! opened.
+//! Parsers for settings, and configuration errors that name the setting and say how to fix it.
 //!
-//! A daemon parses its whole configuration first. On a [`ConfigError`] it prints the error and exits with 64
-//! (`EX_USAGE` of `sysexits.h`), before it has opened or started anything.
+//! A daemon parses its whole configuration before it opens or starts anything. On a [`ConfigError`]
+//! it prints the error and exits with code 64 (`EX_USAGE` in `sysexits.h`).
 
 use std::fmt;
 use std::net::SocketAddr;
@@ -10,23 +9,23 @@ use std::ops::RangeInclusive;
 use std::process::ExitCode;
 use std::str::FromStr;
 
-/// The exit code for bad configuration: `EX_USAGE` of `sysexits.h`.
+/// The exit code for invalid configuration: `EX_USAGE` in `sysexits.h`.
 pub const EX_USAGE: u8 = 64;
 
-/// The longest identity, in bytes: the limit of DNS names.
+/// The maximum length of an identity in bytes, which is the limit for DNS names.
 const MAX_IDENTITY: usize = 253;
 
-/// The two names of a setting. It is displayed as `--listen (PAWL_LISTEN)`.
+/// The flag and the environment variable of a setting, displayed as `--listen (PAWL_LISTEN)`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Setting {
-    /// The flag with its dashes; `None` if only the environment sets it.
+    /// The flag, including its dashes, or `None` if the setting has only an environment variable.
     pub flag: Option<&'static str>,
-    /// The environment variable.
+    /// The name of the environment variable.
     pub env: &'static str,
 }
 
 impl Setting {
-    /// A setting with a flag and an environment variable.
+    /// Names a setting that has a flag and an environment variable.
     pub const fn new(flag: &'static str, env: &'static str) -> Self {
         Self {
             flag: Some(flag),
@@ -34,7 +33,7 @@ impl Setting {
         }
     }
 
-    /// A setting with an environment variable only.
+    /// Names a setting that has only an environment variable.
     pub const fn env(env: &'static str) -> Self {
         Self { flag: None, env }
     }
@@ -49,8 +48,8 @@ impl fmt::Display for Setting {
     }
 }
 
-/// An invalid setting, with the problem and the remedy. It never contains a secret, because secrets are read from files
-/// and not from settings.
+/// An invalid setting, with the problem and the remedy. It never contains a secret, because secrets
+/// are read from files and not from settings.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("{setting}: {problem}; {remedy}")]
 pub struct ConfigError {
@@ -60,7 +59,8 @@ pub struct ConfigError {
 }
 
 impl ConfigError {
-    /// `problem` and `remedy` are half-sentences without a full stop: "`x` is not a port", "give 1 to 65535".
+    /// Creates an error. `problem` and `remedy` are clauses without a full stop, such as "`x` is
+    /// not a port" and "give 1 to 65535".
     pub fn new(setting: Setting, problem: impl Into<String>, remedy: impl Into<String>) -> Self {
         Self {
             setting,
@@ -76,8 +76,9 @@ impl ConfigError {
     }
 }
 
-/// Parses an IP address and a port, such as `127.0.0.1:4600` or `[::1]:4600`. Host names are refused, because a daemon
-/// must be able to listen without a resolver. Port 0 lets the system choose.
+/// Parses an IP address and a port, such as `127.0.0.1:4600` or `[::1]:4600`. Host names are
+/// rejected, because a daemon must be able to listen without a resolver. With port 0 the system
+/// chooses a port.
 pub fn address(setting: Setting, text: &str) -> Result<SocketAddr, ConfigError> {
     text.trim().parse().map_err(|_| {
         ConfigError::new(
@@ -88,7 +89,7 @@ pub fn address(setting: Setting, text: &str) -> Result<SocketAddr, ConfigError> 
     })
 }
 
-/// Parses a whole number in `range`.
+/// Parses an integer and checks that it is within `range`.
 pub fn number<T>(setting: Setting, text: &str, range: RangeInclusive<T>) -> Result<T, ConfigError>
 where
     T: FromStr + PartialOrd + fmt::Display,
@@ -106,16 +107,19 @@ where
         })
 }
 
-/// The name of this process, which is the default owner of its locks: `given`, else `POD_NAME`, else `HOSTNAME`, else
-/// the host name. It has 1 to 253 bytes of printable ASCII without spaces.
+/// Determines the name of this process, which is the default owner of its locks.
+///
+/// The name is the first non-empty value among `configured`, `POD_NAME`, `HOSTNAME` and the host
+/// name. It must be 1 to 253 bytes of printable ASCII without spaces.
 ///
 /// # Errors
-/// If the first of these that is set and not empty is invalid, or if none is set.
+/// Fails if that value is invalid, or if all of them are unset or empty.
 pub fn identity(setting: Setting, given: Option<&str>) -> Result<String, ConfigError> {
     let host = rustix::system::uname()
         .nodename()
         .to_string_lossy()
         .into_owned();
+
     identity_among([
         (setting, given.map(str::to_owned)),
         (Setting::env("POD_NAME"), std::env::var("POD_NAME").ok()),
@@ -131,12 +135,14 @@ pub fn identity(setting: Setting, given: Option<&str>) -> Result<String, ConfigE
     })
 }
 
+/// Validates the first non-empty name in `sources`. Returns `None` if there is none.
 fn identity_among<const N: usize>(
     sources: [(Setting, Option<String>); N],
 ) -> Option<Result<String, ConfigError>> {
     let (setting, name) = sources
         .into_iter()
         .find_map(|(setting, name)| Some((setting, name.filter(|name| !name.is_empty())?)))?;
+
     let fits = name.len() <= MAX_IDENTITY && name.bytes().all(|byte| byte.is_ascii_graphic());
     Some(if fits {
         Ok(name)
@@ -150,7 +156,7 @@ fn identity_among<const N: usize>(
     })
 }
 
-/// Shortens and escapes a value for a message, so that it stays on one line.
+/// Truncates and escapes a value so that an error message stays on one short line.
 fn shown(text: &str) -> String {
     text.chars().take(64).flat_map(char::escape_debug).collect()
 }
@@ -203,12 +209,14 @@ mod tests {
                 (POD, pod.map(str::to_owned)),
             ])
         };
+
         assert_eq!(among(Some("a"), Some("b")), Some(Ok("a".to_owned())));
         assert_eq!(among(Some(""), Some("b")), Some(Ok("b".to_owned())));
         assert_eq!(among(None, None), None);
         for bad in ["a b", "a\nb", "ü", &"x".repeat(254)] {
             assert_eq!(among(None, Some(bad)).unwrap().unwrap_err().setting, POD);
         }
+
         assert_eq!(identity(LISTEN, Some("me")), Ok("me".to_owned()));
         assert!(identity(LISTEN, None).is_ok(), "this host has a name");
     }
@@ -216,8 +224,8 @@ mod tests {
     proptest! {
         #[test]
         fn numbers_outside_of_their_range_are_refused(value in any::<i64>(), low in -100_i64..0, high in 0_i64..100) {
-            let answer = number(LISTEN, &value.to_string(), low..=high);
-            prop_assert_eq!(answer.ok(), (low..=high).contains(&value).then_some(value));
+            let parsed = number(LISTEN, &value.to_string(), low..=high);
+            prop_assert_eq!(parsed.ok(), (low..=high).contains(&value).then_some(value));
         }
 
         #[test]

@@ -4,8 +4,11 @@ use std::{fmt::Display, process::ExitCode};
 
 use crate::{config::EX_USAGE, telemetry};
 
-/// Runs a daemon with its telemetry, and returns the exit code of the process. The daemon starts after the telemetry, so
-/// that its first events are exported; telemetry is flushed after its end.
+/// Runs `daemon` with logging and tracing set up, and returns the process's exit code.
+///
+/// Telemetry starts before the daemon, so that its first events are exported, and is flushed after
+/// the daemon returns. The exit code is 0 on success, 1 if the daemon returned an error, and 64 if
+/// telemetry could not be initialized.
 pub async fn run<E: Display>(
     options: &telemetry::Options,
     daemon: impl Future<Output = Result<(), E>>,
@@ -17,14 +20,17 @@ pub async fn run<E: Display>(
             return ExitCode::from(EX_USAGE);
         }
     };
+
     let ended = daemon.await;
     if let Err(error) = &ended {
         if tracing::enabled!(tracing::Level::ERROR) {
-            tracing::error!(%error, "the process ended with an error");
+            tracing::error!(%error, "exiting with an error");
         } else {
+            // The log filter hides errors, but the user must still see this one.
             eprintln!("{}: {error}", options.service);
         }
     }
+
     telemetry.shutdown();
     ExitCode::from(u8::from(ended.is_err()))
 }

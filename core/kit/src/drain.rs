@@ -1,21 +1,28 @@
-//! Graceful shutdown of a daemon: signals, a drain, and tasks that are waited for.
+//! Graceful shutdown of a daemon: signal handling, the drain, and waiting for tasks.
 //!
-//! * [`Drain`] starts the drain, and [`Signal`] (cheap to clone) notifies all parts of the daemon.
-//! * [`Signals`] starts the drain at the first SIGTERM or SIGINT and forces its end at the second. [`Hangups`] receives
-//!   SIGHUP.
-//! * [`Tasks`] owns the running tasks. When an essential task ends, the process ends (law 9).
+//! * [`Drain`] starts the drain, and [`DrainSignal`] (cheap to clone) notifies the daemon's
+//!   components.
+//! * [`ShutdownSignals`] starts the drain on the first SIGTERM or SIGINT, and forces an exit on the
+//!   second. [`HangupListener`] receives SIGHUP.
+//! * [`TaskSet`] owns the running tasks. When an essential task exits, so does the process
+//!   (invariant: Owned tasks).
 //!
 //! # Expected flow
 //! ```no_run
-//! # async fn serve(_: pawl_kit::drain::Signal) -> std::io::Result<()> { Ok(()) }
+//! # async fn serve(_: pawl_kit::drain::DrainSignal) -> std::io::Result<()> { Ok(()) }
 //! # async fn main_() -> Result<(), Box<dyn std::error::Error>> {
-//! use pawl_kit::drain::{Drain, Signals, Tasks};
-//! let signals = Signals::install()?; // before anything is served
+//! use pawl_kit::drain::{Drain, ShutdownSignals, TaskSet};
+//!
+//! // Install the handlers before serving anything.
+//! let signals = ShutdownSignals::install()?;
 //! let drain = Drain::new();
-//! let mut tasks = Tasks::new();
-//! tasks.onlooker("signals", signals.run(drain.clone()));
-//! tasks.essential("api", serve(drain.signal()));
-//! tasks.run(&drain, std::time::Duration::from_secs(10)).await?; // an error becomes a non-zero exit code
+//!
+//! let mut tasks = TaskSet::new();
+//! tasks.spawn_auxiliary("signals", signals.run(drain.clone()));
+//! tasks.spawn_essential("api", serve(drain.signal()));
+//!
+//! // The caller turns an error into a non-zero exit code.
+//! tasks.run(&drain, std::time::Duration::from_secs(10)).await?;
 //! # Ok(()) }
 //! ```
 
@@ -30,7 +37,7 @@ mod tasks;
 
 pub use tasks::{Ending, Failure, Tasks};
 
-/// The progress of the shutdown.
+/// How far the shutdown has progressed. The phase only moves forward.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
 pub enum Phase {
     /// The shutdown has not begun.
@@ -42,17 +49,18 @@ pub enum Phase {
     Forced,
 }
 
-/// Starts the drain. Clones start the same one, and it also starts when all clones have been dropped.
+/// The handle that starts a drain. Clones control the same drain, which also starts when the last
+/// clone is dropped.
 #[derive(Clone, Debug, Default)]
 pub struct Drain(watch::Sender<Phase>);
 
 impl Drain {
-    /// A drain that has not begun.
+    /// Creates a drain that has not begun.
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// A signal that reports the progress of this drain.
+    /// Returns a signal that reports the progress of this drain.
     pub fn signal(&self) -> DrainSignal {
         DrainSignal(self.0.subscribe())
     }
@@ -62,7 +70,7 @@ impl Drain {
         self.raise(Phase::Draining);
     }
 
-    /// Ends the drain at once: [`Tasks::run`] aborts the remaining tasks.
+    /// Cuts the drain short, which makes [`TaskSet::run`] abort the remaining tasks.
     pub fn force(&self) {
         self.raise(Phase::Forced);
     }
@@ -78,12 +86,13 @@ impl Drain {
     }
 }
 
-/// Reports when the drain begins. Await it (`signal.await` or `signal.draining().await`) or poll its phase.
+/// Notifies a component when the drain begins. Await it (`signal.await` or
+/// `signal.draining().await`) or check its phase.
 #[derive(Clone, Debug)]
 pub struct DrainSignal(watch::Receiver<Phase>);
 
 impl DrainSignal {
-    /// The current phase.
+    /// Returns the current phase. Once every [`Drain`] is dropped, it is at least `Draining`.
     pub fn phase(&self) -> Phase {
         let phase = *self.0.borrow();
         if self.0.has_changed().is_err() {
@@ -93,21 +102,22 @@ impl DrainSignal {
         }
     }
 
-    /// Whether the drain has begun.
+    /// Returns whether the drain has begun.
     pub fn is_draining(&self) -> bool {
         self.phase() >= Phase::Draining
     }
 
-    /// Waits until the drain begins. Returns at once if it has, or if no [`Drain`] is left. Cancel safe.
+    /// Waits until the drain begins. Returns immediately if it already has, or if every [`Drain`]
+    /// was dropped. Cancel safe.
     pub fn draining(&self) -> impl Future<Output = ()> + Send + 'static {
         let mut phase = self.0.clone();
         async move {
-            // An error means that no `Drain` is left, which counts as a drain.
+            // An error means that every `Drain` was dropped, which also starts the drain.
             let _ = phase.wait_for(|phase| *phase >= Phase::Draining).await;
         }
     }
 
-    /// Waits until the drain is forced, for ever if it never is. Cancel safe.
+    /// Waits until the drain is forced, and never completes if it is not. Cancel safe.
     pub fn forced(&self) -> impl Future<Output = ()> + Send + 'static {
         let mut phase = self.0.clone();
         async move {
@@ -131,7 +141,7 @@ impl IntoFuture for DrainSignal {
     }
 }
 
-/// A handler of SIGTERM and SIGINT, active from [`Signals::install`] on.
+/// Handles SIGTERM and SIGINT, from the moment that [`ShutdownSignals::install`] is called.
 #[derive(Debug)]
 pub struct Signals {
     terminate: unix::Signal,
@@ -139,42 +149,53 @@ pub struct Signals {
 }
 
 impl Signals {
-    /// Installs the handler. Call it before the first socket is bound: an earlier signal ends the process by the
-    /// system's default, or has no effect at all if the process is PID 1 of a container.
+    /// Installs the signal handlers. Call this before binding the first socket. Until then, a
+    /// signal kills the process (the default action), or is ignored if the process is PID 1 of a
+    /// container.
     ///
-    /// From then on SIGHUP, SIGUSR1 and SIGUSR2 do not end the process either. Tools for log rotation and reloading send
-    /// them, and the system's default would drop every lock.
+    /// This also stops SIGHUP, SIGUSR1 and SIGUSR2 from killing the process. Tools for log rotation
+    /// and reloading send them, and the default action would drop every lock.
     ///
     /// # Errors
-    /// If the system refuses the handler. Must be called inside a tokio runtime with I/O enabled.
+    /// Fails if the system refuses a handler.
+    ///
+    /// # Panics
+    /// Panics if called outside a tokio runtime with I/O enabled.
     pub fn install() -> io::Result<Self> {
         for harmless in [
             SignalKind::hangup(),
             SignalKind::user_defined1(),
             SignalKind::user_defined2(),
         ] {
-            // The handler stays for as long as the process runs, also when nobody listens.
+            // Tokio keeps the handler installed for the life of the process, even after the
+            // listener is dropped.
             drop(unix::signal(harmless)?);
         }
+
         Ok(Self {
             terminate: unix::signal(SignalKind::terminate())?,
             interrupt: unix::signal(SignalKind::interrupt())?,
         })
     }
 
-    /// Starts the drain at the first signal and forces its end at the second one, after which it returns.
+    /// Starts the drain on the first signal. On the second signal, forces the drain and returns.
     pub async fn run(mut self, drain: Drain) {
         let name = self.next().await;
         tracing::info!(
             signal = name,
-            "draining; a second signal ends the process at once"
+            "draining; a second signal forces an immediate exit"
         );
         drain.start();
+
         let name = self.next().await;
-        tracing::warn!(signal = name, "second signal: ending without waiting");
+        tracing::warn!(
+            signal = name,
+            "received a second signal; exiting without waiting"
+        );
         drain.force();
     }
 
+    /// Waits for SIGTERM or SIGINT, and returns the signal's name.
     async fn next(&mut self) -> &'static str {
         tokio::select! {
             _ = self.terminate.recv() => "SIGTERM",
@@ -183,20 +204,20 @@ impl Signals {
     }
 }
 
-/// SIGHUPs: an administrator asks the daemon to read its configuration again.
+/// Listens for SIGHUP, with which an administrator requests a reload of the configuration.
 #[derive(Debug)]
 pub struct Hangups(unix::Signal);
 
 impl Hangups {
-    /// Receives every SIGHUP from now on.
+    /// Starts listening for SIGHUP.
     ///
     /// # Errors
-    /// Those of [`Signals::install`].
+    /// Fails if the system refuses the handler.
     pub fn install() -> io::Result<Self> {
         unix::signal(SignalKind::hangup()).map(Self)
     }
 
-    /// Waits for the next one. Several that arrive together count as one. Cancel safe.
+    /// Waits for the next SIGHUP. Signals that arrive together are coalesced into one. Cancel safe.
     pub async fn next(&mut self) {
         if self.0.recv().await.is_none() {
             std::future::pending::<()>().await;

@@ -1,16 +1,18 @@
-//! The parts that Pawl's daemons (sidecar, operator) share: the shell of `main`, the clock seam, configuration errors,
-//! telemetry, the admin server, problem+json, listening, drain, TLS and secret files, directory watches, and a
-//! watchdog.
+//! Infrastructure shared by Pawl's daemons, the sidecar and the operator: the skeleton of `main`,
+//! command-line parsing, configuration errors, the clock, logs, traces and metrics, the admin
+//! server, problem+json responses, TCP listeners, graceful shutdown, TLS, secret files, directory
+//! watching and a watchdog.
 //!
 //! # Invariants
-//! * No task is detached: each has an owner that waits for it ([`drain::Tasks`]). A function that needs a background
-//!   task returns the future to its caller instead of spawning it.
-//! * Everything is bounded: connections, bodies, files, queues.
-//! * No secret is in a log line, an error text or a `Debug` output ([`secrets::Secret`]).
-//! * Only [`clock`] reads a clock that lock decisions depend on.
+//! * No task is detached: each has an owner that waits for it ([`drain::TaskSet`]). A function that
+//!   needs a background task returns the future to its caller instead of spawning it.
+//! * Connections, bodies, files and queues are all bounded.
+//! * Secrets never appear in a log line, an error message or `Debug` output ([`secrets::Secret`]).
+//! * Lock decisions take the time from [`clock`] and from nowhere else.
 //!
 //! # Must not depend on
-//! Kubernetes, lock backends and their drivers, clap. Of [`pawl_lock`] it uses only `Instant`.
+//! Kubernetes clients, lock backends or their drivers. The only item that this crate uses from
+//! [`pawl_lock`] is `Instant`.
 
 pub mod admin;
 pub mod cli;

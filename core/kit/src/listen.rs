@@ -1,4 +1,4 @@
-//! Listening on every address of a pod, whichever family it has.
+//! TCP listeners that work in IPv4, IPv6 and dual-stack pods.
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -7,21 +7,24 @@ use rustix::io::Errno;
 use rustix::net::sockopt::set_ipv6_v6only;
 use tokio::net::{TcpListener, TcpSocket};
 
-/// Connections that the system keeps until they are accepted.
+/// The maximum number of connections that the kernel queues until they are accepted.
 const BACKLOG: u32 = 1024;
 
-/// Listens on `address`. `[::]` takes IPv4 connections too, whatever the system's default is, and becomes `0.0.0.0` on a system
-/// without IPv6; so one setting fits pods of either family and of both.
+/// Listens on `address`.
+///
+/// `[::]` also accepts IPv4 connections, regardless of the system's default, and falls back to
+/// `0.0.0.0` on a system without IPv6. The same setting therefore works for IPv4, IPv6 and
+/// dual-stack pods.
 ///
 /// # Errors
-/// When the address cannot be bound.
+/// Fails if the address cannot be bound.
 ///
 /// # Panics
-/// Outside of a runtime of tokio.
+/// Panics if called outside a tokio runtime.
 pub fn listen(address: SocketAddr) -> io::Result<TcpListener> {
     bind(address).or_else(|error| match without_ipv6(address, &error) {
         Some(address) => {
-            tracing::info!(%error, %address, "this system has no IPv6");
+            tracing::info!(%error, %address, "IPv6 is not available; falling back to IPv4");
             bind(address)
         }
         None => Err(error),
@@ -34,20 +37,25 @@ fn bind(address: SocketAddr) -> io::Result<TcpListener> {
     } else {
         TcpSocket::new_v6()?
     };
-    // Connections of a process that ended do not keep its successor from the port.
+
+    // Let a restarted process bind the port while the previous one's connections are in
+    // `TIME_WAIT`.
     socket.set_reuseaddr(true)?;
     if is_any_ipv6(address) {
         set_ipv6_v6only(&socket, false)?;
     }
+
     socket.bind(address)?;
     socket.listen(BACKLOG)
 }
 
-/// The IPv4 address to listen on instead, if `error` says that there is no IPv6.
+/// Returns the IPv4 address to listen on instead, if `address` is `[::]` and `error` means that the
+/// system has no IPv6.
 fn without_ipv6(address: SocketAddr, error: &io::Error) -> Option<SocketAddr> {
     let is_missing = [Errno::AFNOSUPPORT, Errno::ADDRNOTAVAIL]
         .iter()
         .any(|errno| error.raw_os_error() == Some(errno.raw_os_error()));
+
     (is_any_ipv6(address) && is_missing)
         .then(|| SocketAddr::new(Ipv4Addr::UNSPECIFIED.into(), address.port()))
 }
@@ -66,6 +74,7 @@ mod tests {
     async fn both_families_reach_the_unspecified_ipv6_address() {
         let listener = listen("[::]:0".parse().unwrap()).unwrap();
         let port = listener.local_addr().unwrap().port();
+
         TcpStream::connect((Ipv4Addr::LOCALHOST, port))
             .await
             .unwrap();
@@ -82,6 +91,7 @@ mod tests {
         let instead = |address: &str, errno| {
             without_ipv6(address.parse().unwrap(), &error(errno)).map(|found| found.to_string())
         };
+
         assert_eq!(
             instead("[::]:4601", Errno::AFNOSUPPORT).as_deref(),
             Some("0.0.0.0:4601")

@@ -18,16 +18,16 @@ pub const LATENCY_BUCKETS: [f64; 17] = [
 pub struct BuildInfo {
     /// The daemon: `sidecar` or `operator`.
     pub component: &'static str,
-    /// The daemon's version, `CARGO_PKG_VERSION`.
+    /// The daemon's version, from `CARGO_PKG_VERSION`.
     pub version: &'static str,
-    /// The commit that it was built from, or `unknown`.
+    /// The commit that the daemon was built from, or `unknown`.
     pub revision: &'static str,
 }
 
-/// A registry with `pawl_build_info` and the process's own metrics.
+/// Creates a registry that contains `pawl_build_info` and the standard `process_*` metrics.
 ///
 /// # Errors
-/// Never in practice, because the names are fixed and unique.
+/// Does not fail in practice, because the metric names are fixed and unique.
 pub fn registry(build: BuildInfo) -> prometheus::Result<Registry> {
     let registry = Registry::new();
     let info = IntGaugeVec::new(
@@ -36,6 +36,7 @@ pub fn registry(build: BuildInfo) -> prometheus::Result<Registry> {
     )?;
     info.with_label_values(&[build.component, build.version, build.revision])
         .set(1);
+
     register(&registry, info)?;
     register(&registry, ProcessCollector::new()?)?;
     Ok(registry)
@@ -44,7 +45,7 @@ pub fn registry(build: BuildInfo) -> prometheus::Result<Registry> {
 /// Registers a metric and returns it.
 ///
 /// # Errors
-/// If a metric of that name is registered already.
+/// Fails if a metric with the same name is already registered.
 pub fn register<C: Collector + Clone + 'static>(
     registry: &Registry,
     metric: C,
@@ -67,13 +68,16 @@ mod tests {
             revision: "abc",
         })
         .unwrap();
+
         let mut text = Vec::new();
         TextEncoder::new()
             .encode(&registry.gather(), &mut text)
             .unwrap();
         let text = String::from_utf8(text).unwrap();
+
         let info = r#"pawl_build_info{component="sidecar",revision="abc",version="1.2.3"} 1"#;
         assert!(text.contains(info), "{text}");
+
         let value = |name: &str| -> f64 {
             let line = text
                 .lines()
@@ -91,6 +95,7 @@ mod tests {
         assert!(value("process_max_fds") >= value("process_open_fds"));
         assert!(value("process_threads") >= 1.0);
         assert!(value("process_cpu_seconds_total") >= 0.0);
+
         let started = value("process_start_time_seconds");
         let now = crate::clock::Clock::system().wall().unix_seconds();
         #[expect(clippy::cast_precision_loss, reason = "seconds since 1970 fit")]

@@ -1,8 +1,8 @@
 //! Problem details for HTTP APIs (RFC 9457): the error bodies that callers see.
 //!
-//! Codes are part of the API. Each daemon defines its own in one place; this module only defines their form.
-//! Information for the log does not belong here: `detail` must not name a backend's address, a secret or an internal
-//! type.
+//! Error codes are part of the API. Each daemon defines its codes in one place, and this module
+//! defines only their format. Details that are meant for the log do not belong in a problem:
+//! `detail` must not contain a backend's address, a secret or the name of an internal type.
 
 use std::borrow::Cow;
 use std::fmt;
@@ -16,13 +16,13 @@ use serde::ser::SerializeMap;
 use serde::{Serialize, Serializer};
 use serde_json::Value;
 
-/// The prefix of `type`, which the code follows.
+/// The `type` member is this prefix followed by the code.
 const TYPE_BASE: &str = "https://pawl.dev/problems/";
 
-/// The media type of a problem.
 const MEDIA_TYPE: HeaderValue = HeaderValue::from_static("application/problem+json");
 
-/// A failure, as the caller sees it. Built by [`Problem::new`] and the `with_` methods.
+/// An error as the caller of an API sees it. Build it with [`Problem::new`] and the `with_*`
+/// methods.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Problem {
     code: &'static str,
@@ -37,8 +37,8 @@ pub struct Problem {
 }
 
 impl Problem {
-    /// A problem with the stable `code` (lower-case letters, digits and `_`) and a `title` that is the same for all
-    /// problems of that code.
+    /// Creates a problem. `code` is a stable identifier of lowercase letters, digits and `_`.
+    /// `title` must be the same for all problems with that code.
     pub const fn new(status: StatusCode, code: &'static str, title: &'static str) -> Self {
         Self {
             code,
@@ -53,15 +53,15 @@ impl Problem {
         }
     }
 
-    /// Adds the explanation of this occurrence, a sentence for people.
+    /// Adds a human-readable explanation of this occurrence.
     #[must_use]
     pub fn with_detail(mut self, detail: impl Into<Cow<'static, str>>) -> Self {
         self.detail = Some(detail.into());
         self
     }
 
-    /// Adds the time to wait before a retry: `retryAfterMs` in the body (rounded up) and the `Retry-After` header in
-    /// whole seconds.
+    /// Adds the time to wait before a retry. It is sent as `retryAfterMs` in the body and, in
+    /// seconds, as the `Retry-After` header. Both are rounded up.
     #[must_use]
     pub fn with_retry_after(mut self, after: Duration) -> Self {
         self.retry_after = Some(after);
@@ -75,7 +75,7 @@ impl Problem {
         self
     }
 
-    /// Adds the cause, as a short word from a closed list that programs can compare.
+    /// Adds a machine-readable cause, which must come from a fixed set of short identifiers.
     #[must_use]
     pub fn with_reason(mut self, reason: impl Into<Cow<'static, str>>) -> Self {
         self.reason = Some(reason.into());
@@ -89,66 +89,68 @@ impl Problem {
         self
     }
 
-    /// Adds a further member (camelCase) that has no setter of its own.
+    /// Adds an extension member that has no dedicated setter. `name` must be in camelCase.
     #[must_use]
     pub fn with_extension(mut self, name: &'static str, value: impl Into<Value>) -> Self {
         self.extensions.push((name, value.into()));
         self
     }
 
-    /// The stable code, also the last part of `type`.
+    /// Returns the stable code, which is also the last segment of `type`.
     pub const fn code(&self) -> &'static str {
         self.code
     }
 
-    /// The HTTP status of the response.
+    /// Returns the HTTP status of the response.
     pub const fn status(&self) -> StatusCode {
         self.status
     }
 
-    /// The explanation of this occurrence, if there is one.
+    /// Returns the human-readable explanation of this occurrence, if there is one.
     pub fn detail(&self) -> Option<&str> {
         self.detail.as_deref()
     }
 
-    /// The cause, if there is one.
+    /// Returns the machine-readable cause, if there is one.
     pub fn reason(&self) -> Option<&str> {
         self.reason.as_deref()
     }
 
-    /// The time to wait before a retry, if there is one.
+    /// Returns the time to wait before a retry, if it is known.
     pub const fn retry_after(&self) -> Option<Duration> {
         self.retry_after
     }
 
-    /// The body: one JSON object.
+    /// Serializes the problem as one JSON object, the body of the response.
     pub fn to_json(&self) -> Bytes {
         serde_json::to_vec(self).map_or_else(|_| Bytes::from_static(b"{}"), Bytes::from)
     }
 
-    /// The response: status, `application/problem+json`, `Cache-Control: no-store`, and `Retry-After` if the time to
-    /// wait is known.
+    /// Builds the HTTP response, with the content type `application/problem+json`,
+    /// `Cache-Control: no-store`, and `Retry-After` if the time to wait is known.
     pub fn to_response(&self) -> Response<Full<Bytes>> {
         let mut response = Response::new(Full::new(self.to_json()));
         *response.status_mut() = self.status;
+
         let headers = response.headers_mut();
         headers.insert(CONTENT_TYPE, MEDIA_TYPE);
         headers.insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
         if let Some(after) = self.retry_after {
             headers.insert(RETRY_AFTER, HeaderValue::from(whole_seconds(after)));
         }
+
         response
     }
 }
 
-/// Whole seconds, rounded up so that a caller that waits this long is never early.
+/// Rounds up to whole seconds, so that a caller that waits this long never retries early.
 fn whole_seconds(after: Duration) -> u64 {
     after
         .as_secs()
         .saturating_add(u64::from(after.subsec_nanos() > 0))
 }
 
-/// Whole milliseconds, rounded up.
+/// Rounds up to whole milliseconds.
 fn whole_millis(after: Duration) -> u64 {
     u64::try_from(after.as_nanos().div_ceil(1_000_000)).unwrap_or(u64::MAX)
 }
@@ -160,6 +162,7 @@ impl Serialize for Problem {
         map.serialize_entry("code", self.code)?;
         map.serialize_entry("title", self.title)?;
         map.serialize_entry("status", &self.status.as_u16())?;
+
         if let Some(detail) = &self.detail {
             map.serialize_entry("detail", detail)?;
         }
@@ -178,6 +181,7 @@ impl Serialize for Problem {
         for (name, value) in &self.extensions {
             map.serialize_entry(name, value)?;
         }
+
         map.end()
     }
 }
@@ -216,6 +220,7 @@ mod tests {
     #[tokio::test]
     async fn the_smallest_problem_has_type_code_title_and_status() {
         let (parts, body) = parts(&HELD).await;
+
         assert_eq!(parts.status, StatusCode::LOCKED);
         assert_eq!(parts.headers[CONTENT_TYPE], "application/problem+json");
         assert_eq!(parts.headers[CACHE_CONTROL], "no-store");
@@ -236,6 +241,7 @@ mod tests {
             .with_holder(json!({"owner": "a"}))
             .with_retry_after(Duration::from_micros(1_500_001))
             .with_detail("key \"a/b\"");
+
         let (parts, body) = parts(&problem).await;
         assert_eq!(parts.headers[RETRY_AFTER], "2");
         assert_eq!(
@@ -255,6 +261,7 @@ mod tests {
             let after = Duration::from_nanos(nanos);
             let seconds = Duration::from_secs(whole_seconds(after));
             let millis = Duration::from_millis(whole_millis(after));
+
             prop_assert!(seconds >= after && seconds.saturating_sub(after) < Duration::from_secs(1));
             prop_assert!(millis >= after && millis.saturating_sub(after) < Duration::from_millis(1));
         }

@@ -1,7 +1,9 @@
-//! Secret files: `DIR/<policy>/{username,password,ca.crt,tls.crt,tls.key}`, as the webhook mounts them.
+//! Reads secret files, which the webhook mounts as
+//! `DIR/<policy>/{username,password,ca.crt,tls.crt,tls.key}`.
 //!
-//! Their contents are kept in [`Secret`], which is never displayed and is wiped when it is dropped. Errors name the
-//! file, never its content. [`Secrets::fingerprint`] detects changes without a copy of the content.
+//! The contents are kept in a [`Secret`], which is never displayed and is zeroed when dropped.
+//! Errors name the file but never include its content. [`SecretBundle::fingerprint`] detects
+//! changes without keeping a copy of the content.
 
 use std::fmt;
 use std::fs;
@@ -12,36 +14,38 @@ use std::sync::OnceLock;
 
 use zeroize::Zeroizing;
 
-/// The largest secret file, in bytes.
+/// The maximum size of a secret file, in bytes.
 pub const MAX_SECRET_BYTES: usize = 64 * 1024;
 
-/// How often to read a policy's files again if the kubelet replaces them at the same time.
+/// How many times a policy's files are read again if the kubelet replaces them during the read.
 const SWAP_RETRIES: usize = 10;
 
-/// The link that the kubelet replaces to update all files of a mount at once.
+/// The symlink that the kubelet replaces to update all files of a mount atomically.
 const KUBELET_DATA: &str = "..data";
 
-/// A text that is never displayed: `Debug` hides it, there is no `Display`, and the memory is wiped on drop.
+/// A string that is never displayed: `Debug` redacts it and there is no `Display`. Its memory is
+/// zeroed on drop.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Secret(Zeroizing<String>);
 
 impl Secret {
-    /// Wraps a text. The caller must wipe any other copy of it.
+    /// Wraps a string. The caller is responsible for zeroing any other copy of it.
     pub fn new(text: String) -> Self {
         Self(Zeroizing::new(text))
     }
 
-    /// Reads one file, without one newline at its end.
+    /// Reads a secret from a file, stripping one trailing newline.
     ///
     /// # Errors
-    /// If the file is missing, empty, too large, not UTF-8 or cannot be read.
+    /// Fails if the file is missing, empty, too large, not UTF-8 or unreadable.
     pub fn read(path: &Path) -> Result<Self, SecretError> {
         read(path)?.ok_or_else(|| SecretError::Missing {
             path: path.to_owned(),
         })
     }
 
-    /// The text itself. It must not get into logs, errors, arguments or metrics.
+    /// Returns the secret in plain text. It must not end up in logs, errors, process arguments or
+    /// metrics.
     pub fn expose(&self) -> &str {
         &self.0
     }
@@ -53,27 +57,27 @@ impl fmt::Debug for Secret {
     }
 }
 
-/// The files that a policy may have.
+/// The secret files that a policy may have.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub enum SecretFile {
-    /// `username`
+    /// `username`: the user name for the backend.
     Username,
-    /// `password`
+    /// `password`: the password for the backend.
     Password,
-    /// `ca.crt`: the trusted certificate authorities, PEM.
+    /// `ca.crt`: the trusted certificate authorities, as PEM.
     Authorities,
-    /// `tls.crt`: the client certificate and its chain, PEM.
+    /// `tls.crt`: the client certificate and its chain, as PEM.
     Certificate,
-    /// `tls.key`: the client certificate's private key, PEM.
+    /// `tls.key`: the client certificate's private key, as PEM.
     Key,
-    /// `sentinel-username`: the user at the Sentinels of a Redis.
+    /// `sentinel-username`: the user name for Redis Sentinel.
     SentinelUsername,
-    /// `sentinel-password`
+    /// `sentinel-password`: the password for Redis Sentinel.
     SentinelPassword,
 }
 
 impl SecretFile {
-    /// All of them.
+    /// Every variant, in declaration order.
     pub const ALL: [Self; 7] = [
         Self::Username,
         Self::Password,
@@ -84,7 +88,7 @@ impl SecretFile {
         Self::SentinelPassword,
     ];
 
-    /// The file's name.
+    /// Returns the file's name within the policy's directory.
     pub const fn name(self) -> &'static str {
         match self {
             Self::Username => "username",
@@ -104,45 +108,45 @@ pub enum SecretError {
     /// The file is missing or empty.
     #[error("{} is missing or empty", .path.display())]
     Missing {
-        /// The file.
+        /// The file's path.
         path: PathBuf,
     },
     /// The file exists but cannot be read.
     #[error("{} cannot be read: {source}", .path.display())]
     Unreadable {
-        /// The file.
+        /// The file's path.
         path: PathBuf,
-        /// The system's error.
+        /// The underlying I/O error.
         source: io::Error,
     },
-    /// The path is a directory, a socket or the like.
+    /// The path is a directory, a socket or another special file.
     #[error("{} is not a regular file", .path.display())]
     NotAFile {
-        /// The path.
+        /// The offending path.
         path: PathBuf,
     },
     /// The file is larger than [`MAX_SECRET_BYTES`].
     #[error("{} is larger than {MAX_SECRET_BYTES} bytes", .path.display())]
     TooLarge {
-        /// The file.
+        /// The file's path.
         path: PathBuf,
     },
     /// The file is not UTF-8.
     #[error("{} is not UTF-8 text", .path.display())]
     NotText {
-        /// The file.
+        /// The file's path.
         path: PathBuf,
     },
-    /// The name would lead out of the directory.
+    /// The policy name is not a single path component, so it could escape the directory.
     #[error("`{name}` is not the name of a policy")]
     InvalidName {
-        /// The name.
+        /// The rejected name.
         name: String,
     },
 }
 
 impl SecretError {
-    /// The kind of error, as a short word for logs and metrics.
+    /// Returns the kind of error as a short identifier, for logs and metrics.
     pub const fn category(&self) -> &'static str {
         match self {
             Self::Missing { .. } => "secret_missing",
@@ -153,25 +157,27 @@ impl SecretError {
     }
 }
 
-/// The directory that `--secrets` names.
+/// The root directory of all secret files, as set by `--secrets`.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct SecretDir(PathBuf);
 
 impl SecretDir {
-    /// A directory with one subdirectory per policy. It need not exist yet.
+    /// Refers to a directory with one subdirectory per policy. It need not exist yet.
     pub fn new(root: impl Into<PathBuf>) -> Self {
         Self(root.into())
     }
 
-    /// The directory itself.
+    /// Returns the path of the root directory.
     pub fn root(&self) -> &Path {
         &self.0
     }
 
-    /// Reads the files of `policy`. A missing file is not an error until it is required.
+    /// Reads the secret files of `policy`. A missing file becomes an error only in
+    /// [`SecretBundle::require`].
     ///
-    /// The files belong together, so they are read again if the kubelet replaces them in between. Blocks on the file
-    /// system for at most seven small files.
+    /// The files must come from the same version of the mount, so they are read again if the
+    /// kubelet replaces them in between. This call blocks on the file system while it reads up to
+    /// seven small files.
     pub fn load(&self, policy: &str) -> Result<Secrets, SecretError> {
         let mut parts = Path::new(policy).components();
         let (Some(Component::Normal(_)), None) = (parts.next(), parts.next()) else {
@@ -179,6 +185,7 @@ impl SecretDir {
                 name: policy.to_owned(),
             });
         };
+
         let dir = self.0.join(policy);
         let mut before = version_of(&dir);
         for _ in 0..SWAP_RETRIES {
@@ -189,19 +196,22 @@ impl SecretDir {
             }
             before = after;
         }
+
         Secrets::read(&dir)
     }
 }
 
-/// The target of the kubelet's link, a directory with a new name after each update; `None` if there is no link.
+/// Returns the target of the kubelet's symlink, which is a new directory after each update, or
+/// `None` if there is no such link.
 fn version_of(dir: &Path) -> Option<PathBuf> {
     fs::read_link(dir.join(KUBELET_DATA)).ok()
 }
 
-/// The secret files of one policy, read at one time.
+/// A snapshot of one policy's secret files.
 #[derive(Clone, Debug)]
 pub struct Secrets {
     dir: PathBuf,
+    /// Indexed by [`SecretFile`].
     files: [Option<Secret>; SecretFile::ALL.len()],
 }
 
@@ -211,30 +221,32 @@ impl Secrets {
         for file in SecretFile::ALL {
             files[file as usize] = read(&dir.join(file.name()))?;
         }
+
         Ok(Self {
             dir: dir.to_owned(),
             files,
         })
     }
 
-    /// The content of the file, without one newline at its end; `None` if it is missing or empty.
+    /// Returns the file's content with one trailing newline stripped, or `None` if the file is
+    /// missing or empty.
     pub fn get(&self, file: SecretFile) -> Option<&Secret> {
         self.files[file as usize].as_ref()
     }
 
-    /// The content of the file, or an error with its path if it is missing or empty.
+    /// Returns the file's content, or an error with its path if the file is missing or empty.
     pub fn require(&self, file: SecretFile) -> Result<&Secret, SecretError> {
         self.get(file).ok_or_else(|| SecretError::Missing {
             path: self.path(file),
         })
     }
 
-    /// The path of the file.
+    /// Returns the path of `file`, whether or not it exists.
     pub fn path(&self, file: SecretFile) -> PathBuf {
         self.dir.join(file.name())
     }
 
-    /// A value that changes when any of the files changes.
+    /// Returns a fingerprint that changes when any of the files changes.
     pub fn fingerprint(&self) -> Fingerprint {
         let texts = self
             .files
@@ -244,13 +256,15 @@ impl Secrets {
     }
 }
 
-/// A hash of a content that does not reveal it, because its key is random and known only to this process. Fingerprints
-/// are comparable within one process. Two contents collide with probability 2^-64.
+/// A keyed hash that detects changes to some content without revealing it.
+///
+/// The key is random and known only to this process, so fingerprints can be compared only within
+/// one process. Two different contents collide with probability 2^-64.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
 pub struct Fingerprint(u64);
 
 impl Fingerprint {
-    /// The fingerprint of `content`.
+    /// Computes the fingerprint of `content`.
     pub fn of(content: &impl Hash) -> Self {
         static KEY: OnceLock<RandomState> = OnceLock::new();
         Self(KEY.get_or_init(RandomState::new).hash_one(content))
@@ -263,6 +277,8 @@ impl fmt::Debug for Fingerprint {
     }
 }
 
+/// Reads one secret file, stripping one trailing newline. Returns `None` if the file is missing or
+/// empty.
 fn read(path: &Path) -> Result<Option<Secret>, SecretError> {
     let unreadable = |source| SecretError::Unreadable {
         path: path.to_owned(),
@@ -278,7 +294,9 @@ fn read(path: &Path) -> Result<Option<Secret>, SecretError> {
             path: path.to_owned(),
         });
     }
-    // The buffer has its full size from the start, because growing it would leave copies of the secret in freed memory.
+
+    // Allocate the full size up front, because growing the buffer would leave copies of the secret
+    // in freed memory.
     let mut bytes = Zeroizing::new(Vec::with_capacity(MAX_SECRET_BYTES + 1));
     let limit = u64::try_from(MAX_SECRET_BYTES + 1).unwrap_or(u64::MAX);
     match fs::File::open(path).and_then(|file| file.take(limit).read_to_end(&mut bytes)) {
@@ -291,6 +309,7 @@ fn read(path: &Path) -> Result<Option<Secret>, SecretError> {
             path: path.to_owned(),
         });
     }
+
     let text = std::str::from_utf8(&bytes).map_err(|_| SecretError::NotText {
         path: path.to_owned(),
     })?;

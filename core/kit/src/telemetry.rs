@@ -1,16 +1,18 @@
 //! Logs and traces.
 //!
-//! Logs go to standard error as text or JSON. Traces follow W3C Trace Context: [`RequestTrace`] takes the context of an
-//! incoming request and creates a span under it. Spans are exported by OTLP (HTTP, protobuf) if the
-//! standard `OTEL_*` variables name an endpoint. Otherwise no part of OpenTelemetry is started: no thread, no
-//! span, and no certificate is loaded.
+//! Logs go to standard error, as text or JSON. Traces follow W3C Trace Context: [`RequestTrace`]
+//! extracts the context of an incoming request and creates a child span. Spans are exported over
+//! OTLP (HTTP, protobuf) if the standard `OTEL_*` variables set an endpoint. Otherwise
+//! OpenTelemetry is not started at all: it creates no thread and no span, and loads no certificate.
 //!
 //! # Guarantees
-//! * The exporter runs on a thread of the SDK, and needs nothing of the event loop. [`Telemetry::shutdown`] waits for it.
-//! * A slow or unreachable collector causes the loss of spans, never of requests: the queue is bounded and drops spans
-//!   when it is full.
-//! * A filter without a target, such as `debug`, applies to the logs of Pawl only. At levels below `info` other crates
-//!   log the contents of their connections, so they must be named (`PAWL_LOG=info,hyper=trace`).
+//! * The exporter runs on the SDK's own thread and does not use the event loop.
+//!   [`Telemetry::shutdown`] waits for it.
+//! * A slow or unreachable collector can cause spans to be lost, but never requests. The queue is
+//!   bounded, and drops spans when it is full.
+//! * `debug` or `trace` without a target applies only to Pawl's own logs. At those levels other
+//!   crates log the data on their connections, so they must be enabled by name
+//!   (`PAWL_LOG_LEVEL=info,hyper=trace`).
 
 use std::io::IsTerminal;
 use std::str::FromStr;
@@ -30,8 +32,8 @@ mod transport;
 pub use opentelemetry::TraceId;
 pub use request::RequestTrace;
 
-/// The target of request spans. They have debug level, so they exist only if they are exported or that level is
-/// enabled.
+/// The target of request spans. They are at debug level, so they are created only if spans are
+/// exported or debug logging is enabled.
 const REQUEST_TARGET: &str = "pawl::request";
 
 /// The common prefix of Pawl's targets.
@@ -40,14 +42,15 @@ const OURS: &str = "pawl";
 /// The format of log lines.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub enum LogFormat {
-    /// Text for people.
+    /// Human-readable text.
     #[default]
     Text,
     /// One JSON object per line.
     Json,
 }
 
-/// The filter for log lines: a level, or a list in the syntax of `RUST_LOG` such as `info,pawl_sidecar=debug`.
+/// The filter for log lines: a level, or a list in the syntax of `RUST_LOG` such as
+/// `info,pawl_sidecar=debug`.
 #[derive(Clone, PartialEq, Debug)]
 pub struct LogFilter(Targets);
 
@@ -55,12 +58,15 @@ impl FromStr for LogFilter {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        // The library takes any other word for the name of a module, which hides the lines of all others.
+        // `Targets` treats any word that is not a level as a module name, so a misspelled level
+        // would silently hide all other logs. Reject such words.
         let is_level = |part: &str| !part.is_empty() && part.parse::<LevelFilter>().is_ok();
         let words = text.split(',').filter(|part| !part.contains('='));
         if let Some(word) = words.map(str::trim).find(|part| !is_level(part)) {
             return Err(format!("`{word}` is not a level"));
         }
+
+        // A default level more verbose than `info` applies only to Pawl's targets.
         let given = Targets::from_str(text).map_err(|error| error.to_string())?;
         let Some(level) = given
             .default_level()
@@ -68,6 +74,7 @@ impl FromStr for LogFilter {
         else {
             return Ok(Self(given));
         };
+
         let ours_is_given = given.iter().any(|(target, _)| target == OURS);
         let capped = given.with_default(LevelFilter::INFO);
         Ok(Self(if ours_is_given {
@@ -79,33 +86,35 @@ impl FromStr for LogFilter {
 }
 
 impl Default for LogFilter {
-    /// `info`.
+    /// Logs at `info` and above.
     fn default() -> Self {
         Self(Targets::new().with_default(LevelFilter::INFO))
     }
 }
 
-/// Options for logs, and the identity of exported spans.
+/// The logging options, and the service identity that exported spans carry.
 #[derive(Clone, Debug)]
 pub struct Options {
-    /// The name of the program. Spans have it as `service.name`, unless `OTEL_SERVICE_NAME` or
-    /// `OTEL_RESOURCE_ATTRIBUTES` gives one.
+    /// The program's name. It is the `service.name` of spans, unless `OTEL_SERVICE_NAME` or
+    /// `OTEL_RESOURCE_ATTRIBUTES` sets one.
     pub service: &'static str,
-    /// The version of the program: `service.version` of spans.
+    /// The program's version, which is the `service.version` of spans.
     pub version: &'static str,
-    /// The format of log lines.
+    /// Whether log lines are text or JSON.
     pub format: LogFormat,
-    /// The filter for log lines.
+    /// Which levels and targets are logged.
     pub filter: LogFilter,
 }
 
-/// The running telemetry. Keep it until the end, and shut it down last.
+/// A handle to the span exporter, if there is one. Keep it for the life of the process, and shut it
+/// down last.
 #[derive(Debug)]
 #[must_use = "spans that are not yet exported are lost without its shutdown"]
 pub(crate) struct Telemetry(Option<SdkTracerProvider>);
 
 impl Telemetry {
-    /// Exports the remaining spans and ends the exporter. Blocks for at most five seconds, and not at all if spans are not exported.
+    /// Flushes the remaining spans and stops the exporter. Blocks for at most five seconds, and not
+    /// at all if there is no exporter.
     pub(crate) fn shutdown(self) {
         if let Some(Err(error)) = self.0.map(|provider| provider.shutdown()) {
             tracing::warn!(%error, "the last spans could not be exported");
@@ -113,10 +122,12 @@ impl Telemetry {
     }
 }
 
-/// Starts logging to standard error, and the export of spans if the environment asks for it. Call it once per process.
+/// Starts logging to standard error, and exporting spans if the environment enables that. Call it
+/// once per process.
 ///
 /// # Errors
-/// The message, if an `OTEL_*` variable is invalid or the process already has a subscriber.
+/// Returns an error message if an `OTEL_*` variable is invalid or the process already has a
+/// subscriber.
 pub(crate) fn init(options: &Options) -> Result<Telemetry, String> {
     let ansi = std::io::stderr().is_terminal();
     let (subscriber, telemetry) = build(options, std::io::stderr, ansi)?;
@@ -134,12 +145,14 @@ where
 {
     let provider =
         otlp::start(options).map_err(|error| format!("traces cannot be exported: {error}"))?;
+
     let LogFilter(mut lines) = options.filter.clone();
     if provider.is_some() {
-        // The span exists anyway, so log lines can show its trace id.
+        // The request span is created for export anyway, so let log lines show its trace id.
         lines = lines.with_target(REQUEST_TARGET, LevelFilter::DEBUG);
     }
     let log = fmt_layer(options.format, writer, ansi).with_filter(lines);
+
     let spans = provider.as_ref().map(|provider| {
         let spans = Targets::new()
             .with_target(OURS, LevelFilter::INFO)
@@ -152,6 +165,7 @@ where
             .with_tracked_inactivity(false)
             .with_filter(spans)
     });
+
     Ok((
         Registry::default().with(log).with(spans),
         Telemetry(provider),

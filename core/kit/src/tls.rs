@@ -1,9 +1,12 @@
-//! TLS to backends with rustls and ring. The server's certificate is always fully verified.
+//! TLS for connections to backends, using rustls and ring. The server's certificate is always fully
+//! verified.
 //!
-//! [`ClientTls`] has the settings of a policy, [`TlsMaterial`] is built from them and the policy's files, and
-//! [`ReloadingTls`] rebuilds it when the files change. Verification cannot be disabled, and there is no fallback: if a
-//! policy names its own certificate authorities and the file is missing, that is an error, and the system's authorities
-//! are not used instead.
+//! [`ClientTls`] holds a policy's TLS settings, [`TlsMaterial`] is built from those settings and
+//! the policy's secret files, and [`ReloadingTls`] rebuilds it when the files change.
+//!
+//! Verification cannot be disabled, and there is no fallback. If a policy specifies its own
+//! certificate authorities and the file is missing, that is an error; the system's authorities are
+//! not used instead.
 
 use std::fmt;
 use std::path::{Path, PathBuf};
@@ -25,33 +28,35 @@ mod verifier;
 pub use reason::{tls_error_reason, tls_explanation, tls_reason_in};
 pub use reload::ReloadingTls;
 
-/// The certificate authorities that are trusted.
+/// Which certificate authorities to trust.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub enum Authorities {
-    /// Those of the system: `SSL_CERT_FILE` and `SSL_CERT_DIR`, or the platform's store. They are loaded at first use. A
-    /// system without any, such as an image without files, has those of the web.
+    /// The system's authorities, from `SSL_CERT_FILE` and `SSL_CERT_DIR` or from the platform's
+    /// store. They are loaded when a configuration needs them. If the system has none, as in an
+    /// image that contains only the binary, the bundled `webpki-roots` are used.
     #[default]
     System,
-    /// Only those in `ca.crt`.
+    /// Only the authorities in `ca.crt`.
     File,
 }
 
 /// The TLS settings of a policy.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct ClientTls {
-    /// The trusted certificate authorities.
+    /// The authorities that may sign the server's certificate.
     pub authorities: Authorities,
     /// Whether to present the client certificate in `tls.crt` and `tls.key`.
     pub client_certificate: bool,
-    /// The name that the server's certificate must have; `None` for the host of the address.
+    /// The name that the server's certificate must be valid for. With `None`, the host in the
+    /// server's address is used.
     pub server_name: Option<ServerName<'static>>,
 }
 
 impl ClientTls {
-    /// Sets the name that the server's certificate must have.
+    /// Sets the name that the server's certificate must be valid for.
     ///
     /// # Errors
-    /// If it is neither a DNS name nor an IP address.
+    /// Fails if `name` is neither a DNS name nor an IP address.
     pub fn with_server_name(mut self, name: &str) -> Result<Self, TlsError> {
         let parsed = ServerName::try_from(name.to_owned());
         self.server_name = Some(parsed.map_err(|source| TlsError::ServerName {
@@ -62,73 +67,74 @@ impl ClientTls {
     }
 }
 
-/// An error in the configuration of TLS. For errors of a handshake see [`tls_error_reason`].
+/// An error in the TLS configuration. For handshake errors, see [`tls_error_reason`].
 #[derive(Debug, thiserror::Error)]
 pub enum TlsError {
     /// A file cannot be read.
     #[error(transparent)]
     Secret(#[from] SecretError),
-    /// A file has PEM markers, but invalid PEM between them.
+    /// A file has PEM markers, but the content between them is invalid.
     #[error("{} is not valid PEM: {source}", .path.display())]
     Pem {
-        /// The file.
+        /// The file's path.
         path: PathBuf,
-        /// The cause.
+        /// The parser's error.
         source: pem::Error,
     },
     /// A file contains no certificate.
     #[error("{} holds no certificate (PEM, `-----BEGIN CERTIFICATE-----`)", .path.display())]
     NoCertificate {
-        /// The file.
+        /// The file's path.
         path: PathBuf,
     },
     /// A file contains no private key in a supported format.
     #[error("{} holds no private key (PEM, PKCS#8, PKCS#1 or SEC1, not encrypted)", .path.display())]
     NoKey {
-        /// The file.
+        /// The file's path.
         path: PathBuf,
     },
     /// A certificate in the file cannot be used as a certificate authority.
     #[error("{} holds a certificate that cannot be used as an authority: {source}", .path.display())]
     Authority {
-        /// The file.
+        /// The file's path.
         path: PathBuf,
-        /// The cause.
+        /// The error from rustls.
         source: rustls::Error,
     },
     /// The certificate and the key do not match, or one of them is invalid.
     #[error("{} and {} cannot be used together: {source}", .certificate.display(), .key.display())]
     Pair {
-        /// The file with the certificate.
+        /// The path of the certificate.
         certificate: PathBuf,
-        /// The file with the key.
+        /// The path of the private key.
         key: PathBuf,
-        /// The cause.
+        /// The error from rustls.
         source: rustls::Error,
     },
-    /// `SSL_CERT_FILE` and `SSL_CERT_DIR` lead to no certificate.
+    /// `SSL_CERT_FILE` or `SSL_CERT_DIR` is set, but no certificate was found there.
     #[error(
         "SSL_CERT_FILE and SSL_CERT_DIR lead to no certificate authority: correct or unset them, or give ca.crt ({cause})"
     )]
     NoSystemAuthorities {
-        /// The first error while loading them.
+        /// The first error that occurred while loading the certificates.
         cause: String,
     },
-    /// The name to verify is invalid.
+    /// The server name is neither a DNS name nor an IP address.
     #[error("`{name}` is not a server name: {source}")]
     ServerName {
-        /// The given name.
+        /// The rejected name.
         name: String,
-        /// The cause.
+        /// The parser's error.
         source: InvalidDnsNameError,
     },
-    /// The library refused the configuration.
+    /// The configuration was rejected by rustls.
     #[error("TLS cannot be set up: {0}")]
     Setup(String),
 }
 
 impl TlsError {
-    /// The kind of error, as a short word for logs, metrics and the `reason` of problems.
+    /// Returns the kind of error as a short identifier, for logs, metrics and the `reason` of a
+    /// problem.
     pub const fn category(&self) -> &'static str {
         match self {
             Self::Secret(error) => error.category(),
@@ -144,7 +150,7 @@ impl TlsError {
     }
 }
 
-/// The only cryptography provider of the process: ring. It is created once.
+/// Returns ring, the only cryptography provider that the process uses. It is created once.
 pub fn provider() -> Arc<CryptoProvider> {
     static PROVIDER: OnceLock<Arc<CryptoProvider>> = OnceLock::new();
     Arc::clone(PROVIDER.get_or_init(|| Arc::new(rustls::crypto::ring::default_provider())))
@@ -157,15 +163,18 @@ pub struct TlsMaterial {
 }
 
 impl TlsMaterial {
-    /// Builds the configuration. The system's certificate authorities (about 300 KB) are read only if `tls` uses them.
+    /// Builds the configuration. The system's certificate authorities (about 300 KB) are read only
+    /// if `tls` uses them.
     ///
     /// # Errors
-    /// Each error names the file and the problem.
+    /// Fails if a required file is missing or invalid. The error names the file and the problem.
     pub fn build(tls: &ClientTls, secrets: &Secrets) -> Result<Self, TlsError> {
         let pem = |file| {
-            let (text, path) = (secrets.require(file)?.clone(), secrets.path(file));
+            let text = secrets.require(file)?.clone();
+            let path = secrets.path(file);
             Ok::<_, TlsError>(Pem { text, path })
         };
+
         let roots = match tls.authorities {
             Authorities::System => Roots::system()?,
             Authorities::File => Roots::read(&pem(SecretFile::Authorities)?)?,
@@ -175,31 +184,35 @@ impl TlsMaterial {
         } else {
             None
         };
+
         Ok(Self {
             config: configure(roots, tls.server_name.as_ref(), pair)?,
             fingerprint: fingerprint(tls, secrets),
         })
     }
 
-    /// The configuration. If the policy has a server name, that name is verified, whatever name the driver passes.
+    /// Returns the rustls configuration. If the policy sets a server name, the certificate is
+    /// verified against that name, regardless of the name that the driver passes.
     pub fn config(&self) -> Arc<ClientConfig> {
         Arc::clone(&self.config)
     }
 
-    /// A value that changes with the files that this was built from. Connections with an older value must be replaced.
+    /// Returns the fingerprint of the files that this was built from. Connections that were opened
+    /// with a different fingerprint must be replaced.
     pub fn fingerprint(&self) -> Fingerprint {
         self.fingerprint
     }
 }
 
-/// Without the configuration, which contains a private key.
+/// Omits the configuration, because it contains a private key.
 impl fmt::Debug for TlsMaterial {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("TlsMaterial(..)")
     }
 }
 
-/// The fingerprint of the files that `tls` uses. It leaves out the password, because a new one needs no new handshake.
+/// Returns the fingerprint of the files that `tls` uses. The password is excluded, because changing
+/// it does not require a new handshake.
 fn fingerprint(tls: &ClientTls, secrets: &Secrets) -> Fingerprint {
     let text = |wanted: bool, file| secrets.get(file).filter(|_| wanted).map(Secret::expose);
     Fingerprint::of(&[
@@ -212,18 +225,21 @@ fn fingerprint(tls: &ClientTls, secrets: &Secrets) -> Fingerprint {
     ])
 }
 
-/// A PEM text and the path of its file.
+/// The content of a PEM file, with its path for error messages.
 struct Pem {
     text: Secret,
     path: PathBuf,
 }
 
-/// Whose signature counts, and the certificates themselves where a policy names them.
+/// The trust anchors for verifying a server.
 struct Roots {
     store: RootCertStore,
+    /// The certificates in the policy's `ca.crt`, any of which a server may present as its own.
+    /// Empty if the system's authorities are used.
     trusted: Vec<CertificateDer<'static>>,
 }
 
+/// Builds the rustls configuration. `pair` is the client's certificate and private key.
 fn configure(
     roots: Roots,
     server_name: Option<&ServerName<'static>>,
@@ -231,6 +247,7 @@ fn configure(
 ) -> Result<Arc<ClientConfig>, TlsError> {
     let Roots { store, trusted } = roots;
     let store = Arc::new(store);
+
     let builder = ClientConfig::builder_with_provider(provider())
         .with_safe_default_protocol_versions()
         .map_err(|error| TlsError::Setup(error.to_string()))?;
@@ -249,6 +266,7 @@ fn configure(
             .dangerous()
             .with_custom_certificate_verifier(Arc::new(verifier))
     };
+
     let config = match pair {
         None => builder.with_no_client_auth(),
         Some((certificate, key)) => builder
@@ -262,8 +280,8 @@ fn configure(
     Ok(Arc::new(config))
 }
 
-/// Builds a configuration from single files: certificate authorities (the system's if not given), client certificate
-/// and key.
+/// Builds a configuration from individual files. `authorities` defaults to the system's, and `pair`
+/// is the client's certificate and private key.
 pub(crate) fn config_from_files(
     authorities: Option<&Path>,
     pair: Option<&(PathBuf, PathBuf)>,
@@ -276,26 +294,30 @@ pub(crate) fn config_from_files(
         None => None,
         Some((certificate, key)) => Some((Pem::read(certificate)?, Pem::read(key)?)),
     };
+
     configure(roots, None, pair)
 }
 
-/// The certificate authorities that the system trusts, or those of the web if it has none. Invalid certificates are skipped, as
-/// in other TLS libraries.
+/// Loads the certificate authorities that the system trusts, or the bundled `webpki-roots` if it
+/// has none. Invalid certificates are skipped, as other TLS libraries do.
 ///
 /// # Errors
-/// If the environment names authorities, and there is none.
+/// Fails if `SSL_CERT_FILE` or `SSL_CERT_DIR` is set and no certificate is found.
 fn system_roots() -> Result<RootCertStore, TlsError> {
     let is_set = |name| std::env::var_os(name).is_some_and(|value| !value.is_empty());
     let is_chosen = is_set("SSL_CERT_FILE") || is_set("SSL_CERT_DIR");
     roots_among(rustls_native_certs::load_native_certs(), is_chosen)
 }
 
+/// Builds a store from the certificates that were `found`. If there are none, falls back to the
+/// bundled roots, unless the environment chose the location (`is_explicit`).
 fn roots_among(found: CertificateResult, is_chosen: bool) -> Result<RootCertStore, TlsError> {
     let mut roots = RootCertStore::empty();
     roots.add_parsable_certificates(found.certs);
     if roots.is_empty() && !is_chosen {
         roots.extend(webpki_roots::TLS_SERVER_ROOTS.iter().cloned());
     }
+
     if roots.is_empty() {
         let cause = found
             .errors
@@ -325,13 +347,15 @@ impl Roots {
                     source,
                 })?;
         }
+
         Ok(Self { store, trusted })
     }
 }
 
 impl Pem {
     fn read(path: &Path) -> Result<Self, SecretError> {
-        let (text, path) = (Secret::read(path)?, path.to_owned());
+        let text = Secret::read(path)?;
+        let path = path.to_owned();
         Ok(Self { text, path })
     }
 
@@ -340,7 +364,7 @@ impl Pem {
         let found = CertificateDer::pem_slice_iter(self.text.expose().as_bytes());
         match found.collect::<Result<Vec<_>, _>>() {
             Err(source) => Err(TlsError::Pem { path, source }),
-            Ok(none) if none.is_empty() => Err(TlsError::NoCertificate { path }),
+            Ok(certificates) if certificates.is_empty() => Err(TlsError::NoCertificate { path }),
             Ok(certificates) => Ok(certificates),
         }
     }

@@ -1,17 +1,19 @@
 //! Detects changes in a directory of configuration files.
 //!
-//! It detects the changes that happen in practice: the kubelet's update of its `..data` link, a file renamed over
-//! another, an edit in place, new and deleted files, and the directory itself deleted and created again. It watches the
-//! directory, its parent and its immediate subdirectories (one per policy under `--secrets`), but not deeper ones.
+//! It detects the changes that happen in practice: the kubelet swapping its `..data` symlink, a
+//! file being renamed over another, an edit in place, files being created or deleted, and the
+//! directory itself being deleted and recreated. It watches the directory, its parent and its
+//! immediate subdirectories (one per policy under `--secrets`), but nothing deeper.
 //!
-//! # How
-//! inotify gives a hint. The change is reported after a quiet time, so that a burst is reported once. A slow poll of
-//! names, sizes and times finds changes that inotify missed, because its queue overflowed or the file system has no
-//! events. If inotify is not available, because the user has no instances left, polling alone finds the changes, at
-//! shorter intervals.
+//! # How it works
+//! Events from inotify serve as hints. They are debounced, so that a burst of changes is reported
+//! once. A slow poll of names, sizes and timestamps finds the changes that inotify misses when its
+//! queue overflows or the file system emits no events. If inotify is not available because the user
+//! has run out of instances, the watch relies on polling alone, at a shorter interval.
 //!
 //! # Caveats
-//! It may report a change although the contents are the same, so the caller must read and compare them.
+//! A change may be reported even though the contents are the same, so the caller must read and
+//! compare them.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -26,21 +28,21 @@ use crate::secrets::Fingerprint;
 
 mod scan;
 
-/// The delays and intervals of a [`Watch`].
+/// The delays and intervals of a [`DirectoryWatch`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Timing {
-    /// A change is reported once there has been no further one for this time.
+    /// A change is reported once no further change has occurred for this long.
     pub quiet: Duration,
-    /// The longest delay of a report while changes continue.
+    /// The maximum delay of a report while changes keep occurring.
     pub at_most: Duration,
-    /// The interval of the poll.
+    /// The polling interval when inotify is available.
     pub poll: Duration,
-    /// The interval of the poll if inotify is not available.
+    /// The polling interval when inotify is not available.
     pub poll_without_hints: Duration,
 }
 
 impl Default for Timing {
-    /// A quiet time of 50 ms, a delay of at most 1 s, and a poll every 10 s, or every 2 s without inotify.
+    /// Debounces for 50 ms but at most 1 s, and polls every 10 s, or every 2 s without inotify.
     fn default() -> Self {
         Self {
             quiet: Duration::from_millis(50),
@@ -51,20 +53,23 @@ impl Default for Timing {
     }
 }
 
-/// A watched directory, which need not exist yet.
+/// Watches a directory for changes. The directory need not exist yet.
 #[derive(Debug)]
 pub struct Watch {
     dir: PathBuf,
     timing: Timing,
+    /// Notified by the watcher's thread on each relevant inotify event.
     hint: Arc<Notify>,
+    /// `None` if inotify is not available.
     watcher: Option<RecommendedWatcher>,
     watched: BTreeSet<PathBuf>,
+    /// The directory's fingerprint at the last report, or at the start.
     reported: Fingerprint,
     pending: Option<Pending>,
     next_poll: Instant,
 }
 
-/// A change that is not reported yet.
+/// A burst of changes that has not been reported yet, with the times of its first and last hint.
 #[derive(Clone, Copy, Debug)]
 struct Pending {
     first: Instant,
@@ -72,13 +77,13 @@ struct Pending {
 }
 
 impl Watch {
-    /// Starts to watch. A file that is read after this call cannot change unnoticed. Must be called inside a tokio
-    /// runtime with time enabled.
+    /// Starts watching `dir`. Any change to a file that is read after this call will be reported.
+    /// Must be called inside a tokio runtime with time enabled.
     pub fn new(dir: impl AsRef<Path>) -> Self {
         Self::with_timing(dir, Timing::default())
     }
 
-    /// The same with the given `timing`.
+    /// Like [`DirectoryWatch::new`], but with custom delays and intervals.
     pub fn with_timing(dir: impl AsRef<Path>, timing: Timing) -> Self {
         let dir = std::path::absolute(dir.as_ref()).unwrap_or_else(|_| dir.as_ref().to_owned());
         let hint = Arc::new(Notify::new());
@@ -90,6 +95,7 @@ impl Watch {
                 );
             })
             .ok();
+
         let mut watch = Self {
             reported: scan::fingerprint(&dir),
             dir,
@@ -101,21 +107,24 @@ impl Watch {
             next_poll: Instant::now(),
         };
         watch.rewatch();
-        // A change between the first fingerprint and the start of the watch shows in this second one.
+
+        // Scan again to catch a change between the first scan and the start of the watch.
         if scan::fingerprint(&watch.dir) != watch.reported {
             watch.begin();
         }
+
         watch.next_poll = watch.poll_after(Instant::now());
         watch
     }
 
-    /// The directory, as an absolute path.
+    /// Returns the absolute path of the watched directory.
     pub fn dir(&self) -> &Path {
         &self.dir
     }
 
-    /// Waits for the next change. Cancel safe: if the future is dropped, the next call reports the changes that it has
-    /// seen.
+    /// Waits for the next change.
+    ///
+    /// Cancel safe: if the future is dropped, the next call reports the changes seen so far.
     pub async fn changed(&mut self) {
         loop {
             let due = match self.pending {
@@ -132,14 +141,16 @@ impl Watch {
                     continue;
                 }
             }
+
             let hinted = self.pending.take().is_some();
             let mut seen = scan::fingerprint(&self.dir);
             if hinted || seen != self.reported {
-                // The directories are watched before the second fingerprint, so that every later change gives a new
-                // hint.
+                // Add the watches before scanning again, so that any change after the scan produces
+                // a new hint.
                 self.rewatch();
                 seen = scan::fingerprint(&self.dir);
             }
+
             self.next_poll = self.poll_after(Instant::now());
             let differs = std::mem::replace(&mut self.reported, seen) != seen;
             if hinted || differs {
@@ -148,6 +159,7 @@ impl Watch {
         }
     }
 
+    /// Starts a pending change, or extends the current one.
     fn begin(&mut self) {
         let now = Instant::now();
         let first = self.pending.map_or(now, |pending| pending.first);
@@ -162,32 +174,37 @@ impl Watch {
         }
     }
 
-    /// Watches the directories that exist now. All are added each time, because a directory that was deleted and
-    /// created again may have the same inode number but no watch. Adding a watch twice has no effect.
+    /// Watches the directories that exist now. All of them are added every time, because a
+    /// directory that was deleted and recreated has lost its watch, even if it has the same inode
+    /// number. Adding a watch twice has no effect.
     fn rewatch(&mut self) {
         let Some(watcher) = &mut self.watcher else {
             return;
         };
+
         let wanted = scan::directories(&self.dir);
         for gone in self.watched.difference(&wanted) {
-            // The system has removed the watch with the directory. This removes the watcher's own record of it.
+            // The kernel removed the watch along with the directory. This only clears the watcher's
+            // own record of it.
             let _ = watcher.unwatch(gone);
         }
+
         self.watched = wanted;
         for dir in &self.watched {
             if let Err(error) = watcher.watch(dir, RecursiveMode::NonRecursive) {
-                tracing::debug!(dir = %dir.display(), %error, "the directory cannot be watched; the next poll will find its changes");
+                tracing::debug!(dir = %dir.display(), %error, "failed to watch the directory; the next poll will find its changes");
             }
         }
     }
 }
 
-/// Creates a watcher that gives a hint for each possible change of `dir` or in it. It has a thread of its own, which
-/// ends when the watcher is dropped.
+/// Creates a watcher that notifies `hint` of every possible change to `dir` or its contents. The
+/// watcher has its own thread, which exits when the watcher is dropped.
 fn watcher(dir: PathBuf, hint: Arc<Notify>) -> notify::Result<RecommendedWatcher> {
     notify::recommended_watcher(move |event: notify::Result<Event>| {
         let concerns_us = event.map_or(true, |event| {
-            // Opening and reading are not changes. An event without paths is an overflow of the queue.
+            // Opening or reading a file is not a change. An event without paths means that the
+            // queue overflowed.
             !matches!(event.kind, EventKind::Access(_))
                 && (event.paths.is_empty() || event.paths.iter().any(|path| path.starts_with(&dir)))
         });

@@ -1,12 +1,13 @@
-//! Ends a process whose event loop is blocked.
+//! Terminates the process if its event loop is blocked.
 //!
-//! Each daemon has one event loop. If a call blocks it (a log pipe that is not read, a file system that hangs), leases
-//! are not renewed and callers are not answered, but no error occurs either. A liveness probe would make the kubelet
-//! send SIGTERM, and a sidecar can release leases after SIGTERM while their holders still work. So the process watches
-//! its event loop from a separate thread, and exits without releasing any lease.
+//! Each daemon has one event loop. If a call blocks it (a log pipe that nobody reads, a file system
+//! that hangs), leases are not renewed and callers get no response, yet no error is raised. A
+//! liveness probe is not a safe remedy: it makes the kubelet send SIGTERM, after which a sidecar
+//! can release leases whose holders are still working. Instead, the process monitors its event loop
+//! from a separate thread, and exits without releasing any lease.
 //!
-//! The thread counts its own sleeps instead of reading a clock. If the whole process was stopped, suspended or
-//! throttled, neither the thread nor the loop made progress, so it does not exit.
+//! The thread counts its own sleeps instead of reading a clock. If the whole process is stopped,
+//! suspended or throttled, the thread stalls along with the loop, so the watchdog does not fire.
 
 use std::{
     convert::Infallible,
@@ -20,38 +21,43 @@ use std::{
     time::Duration,
 };
 
-/// The exit code of a process with a blocked event loop: `EX_SOFTWARE` of `sysexits.h`.
+/// The exit code of a process whose event loop is blocked: `EX_SOFTWARE` in `sysexits.h`.
 pub const EX_STUCK: u8 = 70;
 
-/// The number of sleeps that the limit is divided into.
+/// How many times the thread checks for progress within the limit.
 const WAITS: u32 = 10;
-/// The timeout for the last log line, because the log itself may be what blocks the loop.
+
+/// The timeout for writing the final log line. It is needed because logging may be what blocks the
+/// loop.
 const LAST_WORDS: Duration = Duration::from_secs(1);
 
-/// Watches one event loop. Dropping it ends its thread.
+/// Monitors one event loop. Dropping it stops the monitoring thread.
 #[derive(Debug)]
 pub struct Watchdog {
+    /// A counter that the event loop increments and the thread reads.
     beats: Arc<AtomicU64>,
     pause: Duration,
-    /// The thread ends when this is dropped.
+    /// The thread exits when this sender is dropped.
     owner: Option<mpsc::Sender<Infallible>>,
     thread: Option<JoinHandle<()>>,
 }
 
 impl Watchdog {
-    /// Starts the thread. It ends the process when [`Watchdog::beat`] has made no progress for `limit` and a tenth of
-    /// it.
+    /// Starts the monitoring thread. It terminates the process if [`Watchdog::heartbeat_loop`]
+    /// makes no progress for 1.1 times `limit`.
     ///
     /// # Errors
-    /// If the system cannot create a thread.
+    /// Fails if the system cannot create a thread.
     pub fn start(limit: Duration) -> io::Result<Self> {
         let beats = Arc::new(AtomicU64::new(0));
         let pause = limit / WAITS;
         let (owner, ended) = mpsc::channel();
+
         let seen = Arc::clone(&beats);
         let thread = thread::Builder::new()
             .name("watchdog".to_owned())
             .spawn(move || watch(&seen, &ended, pause))?;
+
         Ok(Self {
             beats,
             pause,
@@ -60,7 +66,8 @@ impl Watchdog {
         })
     }
 
-    /// Proves that the event loop makes progress. Poll it on that loop for as long as the process runs. Cancel safe.
+    /// Signals to the thread that the event loop is making progress. Poll this future on that loop
+    /// for as long as the process runs. Cancel safe.
     pub async fn beat(&self) -> Infallible {
         loop {
             self.beats.fetch_add(1, Ordering::Relaxed);
@@ -73,33 +80,38 @@ impl Drop for Watchdog {
     fn drop(&mut self) {
         self.owner = None;
         if let Some(thread) = self.thread.take() {
-            // This fails only if the thread panicked, and has therefore ended too.
+            // Joining fails only if the thread panicked, in which case it has exited too.
             let _ = thread.join();
         }
     }
 }
 
+/// The body of the monitoring thread. Returns when the [`Watchdog`] is dropped.
 fn watch(beats: &AtomicU64, ended: &mpsc::Receiver<Infallible>, pause: Duration) {
     let mut last = beats.load(Ordering::Relaxed);
     let mut still = 0;
+
     while matches!(ended.recv_timeout(pause), Err(RecvTimeoutError::Timeout)) {
         let now = beats.load(Ordering::Relaxed);
         still = if now == last { still + 1 } else { 0 };
         last = now;
+
         if still > WAITS {
             end(pause * still);
         }
     }
 }
 
-/// Exits the process. It does not use `abort`, because a core dump would contain secrets.
+/// Logs the stall and exits. It does not use `abort`, because a core dump would contain secrets.
 fn end(still: Duration) -> ! {
+    // Log from another thread, because the write may block forever.
     let last_words = thread::Builder::new().spawn(move || {
         tracing::error!(
             seconds = still.as_secs_f64(),
             "the event loop is blocked: the process exits without releasing any lease"
         );
     });
+
     let mut waited = Duration::ZERO;
     while waited < LAST_WORDS
         && last_words
@@ -110,6 +122,7 @@ fn end(still: Duration) -> ! {
         thread::sleep(step);
         waited += step;
     }
+
     std::process::exit(EX_STUCK.into());
 }
 
@@ -122,7 +135,8 @@ mod tests {
     const LIMIT: Duration = Duration::from_millis(500);
     const IS_CHILD: &str = "PAWL_TEST_WATCHDOG";
 
-    /// The child process of the next test: its loop runs for longer than the limit and then blocks.
+    /// The child process of the next test. Its loop runs normally for longer than the limit, and
+    /// then blocks.
     #[test]
     fn a_loop_that_blocks() {
         if std::env::var_os(IS_CHILD).is_none() {
@@ -134,6 +148,7 @@ mod tests {
             .build()
             .unwrap();
         let watchdog = Watchdog::start(LIMIT).unwrap();
+
         runtime.block_on(async {
             tokio::select! {
                 never = watchdog.beat() => match never {},
@@ -157,6 +172,7 @@ mod tests {
             .env(IS_CHILD, "1")
             .output()
             .unwrap();
+
         let text = String::from_utf8_lossy(&ended.stdout);
         assert_eq!(ended.status.code(), Some(EX_STUCK.into()), "{text}");
         let ran = text.find("it ran").expect("the loop ran first");

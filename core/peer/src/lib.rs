@@ -1,5 +1,5 @@
-//! The process at the other end of a Unix socket. This crate exists for one system call that needs `unsafe`, and
-//! contains nothing else.
+//! Identifies the process at the other end of a Unix socket. This crate exists only to isolate the
+//! one system call that needs `unsafe`.
 
 use std::{
     io,
@@ -9,17 +9,20 @@ use std::{
     },
 };
 
-/// A descriptor (pidfd) of the process that connected `socket` (`SO_PEERPIDFD`, Linux 6.5). It becomes readable when
-/// the process ends. It works across PID namespaces, and never refers to a later process with the same id.
+/// Returns a pidfd for the process that connected `socket` (`SO_PEERPIDFD`, since Linux 6.5).
+///
+/// The descriptor becomes readable when the process exits. It works across PID namespaces, and
+/// never refers to a later process that reuses the id.
 ///
 /// # Errors
-/// `ENOPROTOOPT` if the kernel lacks the option; other errors if the process has ended or the socket is not a Unix
-/// socket.
+/// Fails with `ENOPROTOOPT` if the kernel lacks the option, and with other errors if the process
+/// has exited or the socket is not a Unix socket.
 pub fn process(socket: impl AsFd) -> io::Result<OwnedFd> {
     let mut file: c_int = -1;
     let mut length = libc::socklen_t::try_from(size_of::<c_int>()).map_err(io::Error::other)?;
-    // SAFETY: the descriptor is open for as long as `socket` is borrowed. The kernel writes at most `length` bytes to
-    // `file`, which has that size, and reads nothing from it.
+
+    // SAFETY: the descriptor is open for as long as `socket` is borrowed. The kernel writes at most
+    // `length` bytes to `pidfd`, which has that size, and reads nothing from it.
     let result = unsafe {
         libc::getsockopt(
             socket.as_fd().as_raw_fd(),
@@ -35,7 +38,8 @@ pub fn process(socket: impl AsFd) -> io::Result<OwnedFd> {
     if file < 0 {
         return Err(io::ErrorKind::NotFound.into());
     }
-    // SAFETY: the kernel has just opened this descriptor for the caller, and no other code has it.
+
+    // SAFETY: the kernel has just opened this descriptor for the caller, so nothing else owns it.
     Ok(unsafe { OwnedFd::from_raw_fd(file) })
 }
 
@@ -47,16 +51,17 @@ mod tests {
 
     #[test]
     fn the_process_at_the_other_end_is_found() {
-        let (one, _other) = UnixStream::pair().expect("sockets can be made");
+        let (one, _other) = UnixStream::pair().expect("a socket pair can be created");
         let file = process(&one).expect("Linux 6.5 or newer");
+
         let mut info = String::new();
         let path = format!(
             "/proc/self/fdinfo/{}",
             std::os::fd::AsRawFd::as_raw_fd(&file)
         );
         std::fs::File::open(path)
-            .and_then(|mut file| file.read_to_string(&mut info))
-            .expect("it is open");
+            .and_then(|mut fdinfo| fdinfo.read_to_string(&mut info))
+            .expect("the pidfd is open");
         assert!(
             info.contains(&format!("Pid:\t{}\n", std::process::id())),
             "{info}"
@@ -65,7 +70,7 @@ mod tests {
 
     #[test]
     fn tcp_has_no_process() {
-        let socket = std::net::TcpListener::bind("127.0.0.1:0").expect("there is a port");
+        let socket = std::net::TcpListener::bind("127.0.0.1:0").expect("a port is free");
         assert!(process(&socket).is_err());
     }
 }

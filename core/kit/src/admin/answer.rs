@@ -1,4 +1,4 @@
-//! The responses of the admin server.
+//! Routing and request handlers of the admin server.
 
 use bytes::Bytes;
 use http::header::{ALLOW, CACHE_CONTROL, CONTENT_TYPE, HeaderValue, X_CONTENT_TYPE_OPTIONS};
@@ -29,7 +29,7 @@ const METRICS: Problem = Problem::new(
 );
 
 impl Admin {
-    /// Answers one request without blocking.
+    /// Routes one request and builds its response. Never blocks.
     pub(super) fn answer(&self, method: &Method, path: &str) -> Response<Full<Bytes>> {
         let answer: fn(&Self) -> Response<Full<Bytes>> = match path {
             "/livez" => |_| respond(StatusCode::OK, TEXT, "ok\n"),
@@ -41,10 +41,12 @@ impl Admin {
                 return NOT_FOUND.with_detail(detail).to_response();
             }
         };
+
         // hyper omits the body of a response to HEAD.
         if method == Method::GET || method == Method::HEAD {
             return answer(self);
         }
+
         let mut refused = METHOD.to_response();
         refused
             .headers_mut()
@@ -59,6 +61,7 @@ impl Admin {
         } else {
             StatusCode::SERVICE_UNAVAILABLE
         };
+
         respond(
             status,
             JSON,
@@ -69,6 +72,7 @@ impl Admin {
     fn metrics(&self) -> Response<Full<Bytes>> {
         let encoder = TextEncoder::new();
         let mut text = Vec::new();
+
         match encoder.encode(&self.registry.gather(), &mut text) {
             Ok(()) => respond(
                 StatusCode::OK,
@@ -76,13 +80,14 @@ impl Admin {
                 text,
             ),
             Err(error) => {
-                tracing::error!(%error, "the metrics cannot be written");
+                tracing::error!(%error, "failed to encode the metrics");
                 METRICS.to_response()
             }
         }
     }
 }
 
+/// Builds a response that clients must neither cache nor sniff for another content type.
 fn respond(
     status: StatusCode,
     media_type: &'static str,
@@ -90,9 +95,11 @@ fn respond(
 ) -> Response<Full<Bytes>> {
     let mut response = Response::new(Full::new(body.into()));
     *response.status_mut() = status;
+
     let headers = response.headers_mut();
     headers.insert(CONTENT_TYPE, HeaderValue::from_static(media_type));
     headers.insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
     headers.insert(X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
+
     response
 }

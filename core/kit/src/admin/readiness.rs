@@ -1,8 +1,9 @@
-//! Whether the daemon is ready, and which of its parts have problems.
+//! Tracks whether the daemon is ready, and which of its components have problems.
 //!
-//! Each part that has to start first holds a [`Latch`] and drops it once it is up. A part whose problems do not stop
-//! the daemon has a [`Concern`]. For example, a sidecar with an unreachable backend answers 503 to some requests, but
-//! taking the whole pod out of service would not help.
+//! A component that must start before the daemon is ready holds a [`ReadinessLatch`] and drops it
+//! once it is up. A component whose problems should be visible without making the daemon unready
+//! has a [`HealthConcern`]. For example, a sidecar with an unreachable backend responds to some
+//! requests with 503, but taking the whole pod out of service would not help.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -10,17 +11,20 @@ use std::sync::Arc;
 use parking_lot::{Mutex, MutexGuard};
 use serde::Serialize;
 
-/// The largest number of concerns in a report.
+/// The maximum number of concerns that a report lists.
 const MAX_SHOWN: usize = 100;
 
-/// Ready when no latch is held and no drain has begun. Clones share their state.
+/// The daemon's readiness. The daemon is ready when no latch is held and the drain has not begun.
+/// Clones share their state.
 #[derive(Clone, Debug, Default)]
 pub struct Readiness(Arc<Mutex<Latches>>);
 
 #[derive(Debug, Default)]
 struct Latches {
     next_id: u64,
+    /// The names of the latches that are held, by id.
     latches: BTreeMap<u64, &'static str>,
+    /// The component name and the reason of each raised concern, by id.
     concerns: BTreeMap<u64, (String, String)>,
     draining: bool,
 }
@@ -33,7 +37,8 @@ pub struct Latch {
     readiness: Readiness,
 }
 
-/// A part whose problems do not make the daemon unready. Dropping it removes it from the report.
+/// Reports a component's problem in `/readyz` without making the daemon unready. Dropping it
+/// removes the problem from the report.
 #[derive(Debug)]
 pub struct Concern {
     id: u64,
@@ -49,6 +54,7 @@ pub(super) struct Report {
     draining: bool,
     waiting_for: Vec<&'static str>,
     concerns: Vec<Shown>,
+    /// How many concerns were left out because of [`MAX_REPORTED_CONCERNS`].
     #[serde(skip_serializing_if = "Option::is_none")]
     omitted: Option<usize>,
 }
@@ -60,23 +66,26 @@ struct Shown {
 }
 
 impl Readiness {
-    /// Starts ready, without latches.
+    /// Creates a state without latches, in which the daemon is ready.
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// Makes the daemon unready until the latch is dropped. The report lists `name` as what the daemon waits for.
+    /// Makes the daemon unready until the returned latch is dropped. The report lists `name` under
+    /// `waitingFor`.
     pub fn latch(&self, name: &'static str) -> Latch {
         let mut state = self.state();
         let id = state.id();
         state.latches.insert(id, name);
+
         Latch {
             id,
             readiness: self.clone(),
         }
     }
 
-    /// Adds a part under `name`, without a problem.
+    /// Registers a component called `name`. It appears in the report only while it has raised a
+    /// problem.
     pub fn concern(&self, name: impl Into<String>) -> Concern {
         let id = self.state().id();
         Concern {
@@ -91,7 +100,7 @@ impl Readiness {
         self.state().draining = true;
     }
 
-    /// Whether the daemon is ready.
+    /// Returns whether all latches are released and the drain has not begun.
     pub fn is_ready(&self) -> bool {
         self.state().is_ready()
     }
@@ -102,6 +111,7 @@ impl Readiness {
             name: name.clone(),
             reason: reason.clone(),
         };
+
         Report {
             ready: state.is_ready(),
             draining: state.draining,
@@ -111,7 +121,7 @@ impl Readiness {
                 .concerns
                 .len()
                 .checked_sub(MAX_SHOWN)
-                .filter(|left| *left > 0),
+                .filter(|omitted| *omitted > 0),
         }
     }
 
@@ -132,7 +142,7 @@ impl Latches {
 }
 
 impl Latch {
-    /// Drops the latch, as an explicit call.
+    /// Releases the latch. This is the same as dropping it, but states the intent.
     pub fn release(self) {
         drop(self);
     }
@@ -145,14 +155,14 @@ impl Drop for Latch {
 }
 
 impl Concern {
-    /// Reports a problem, in place of an earlier one. Everybody who can reach the admin server sees `reason`, so it
-    /// must not contain secrets.
+    /// Reports a problem, replacing any earlier one. Anyone who can reach the admin server sees
+    /// `reason`, so it must not contain secrets.
     pub fn raise(&self, reason: impl Into<String>) {
         let problem = (self.name.clone(), reason.into());
         self.readiness.state().concerns.insert(self.id, problem);
     }
 
-    /// Reports that the problem is solved.
+    /// Removes the problem from the report.
     pub fn clear(&self) {
         self.readiness.state().concerns.remove(&self.id);
     }
@@ -182,8 +192,10 @@ mod tests {
             shown(&readiness),
             r#"{"ready":false,"draining":false,"waitingFor":["policies","listener"],"concerns":[]}"#
         );
+
         policies.release();
         assert!(!readiness.is_ready());
+
         drop(listener);
         assert!(readiness.is_ready());
     }
@@ -192,6 +204,7 @@ mod tests {
     fn a_concern_is_reported_and_does_not_affect_readiness() {
         let readiness = Readiness::new();
         let backend = readiness.concern("policy/payments");
+
         backend.raise("no connection");
         backend.raise("connection refused");
         assert_eq!(
@@ -201,9 +214,11 @@ mod tests {
                 r#""concerns":[{"name":"policy/payments","reason":"connection refused"}]}"#
             )
         );
+
         backend.clear();
         let clean = r#"{"ready":true,"draining":false,"waitingFor":[],"concerns":[]}"#;
         assert_eq!(shown(&readiness), clean);
+
         backend.raise("again");
         drop(backend);
         assert_eq!(shown(&readiness), clean);
@@ -215,10 +230,12 @@ mod tests {
         let concerns: Vec<_> = (0..MAX_SHOWN + 3)
             .map(|n| readiness.concern(format!("{n}")))
             .collect();
+
         for concern in &concerns {
             concern.raise("down");
         }
         readiness.drain();
+
         let report = readiness.report();
         assert_eq!(
             (report.ready, report.concerns.len(), report.omitted),

@@ -1,4 +1,4 @@
-//! Tests on a real socket, as a probe or a scraper uses it.
+//! Tests of the admin server over a real socket, the way a probe or a scraper uses it.
 
 use serde_json::json;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -7,6 +7,7 @@ use tokio::sync::oneshot;
 use super::*;
 use crate::metrics::{BuildInfo, registry};
 
+/// A running admin server and the handles that control it.
 struct Running {
     address: SocketAddr,
     readiness: Readiness,
@@ -23,12 +24,15 @@ fn start() -> Running {
     })
     .unwrap();
     let admin = Admin::new(readiness.clone(), registry, || json!({"policies": 2}));
+
     let server = AdminServer::bind("127.0.0.1:0".parse().unwrap(), admin).unwrap();
     let address = server.local_addr();
     assert_ne!(address.port(), 0);
+
     let (stop, stopped) = oneshot::channel::<()>();
     let mut tasks = JoinSet::new();
     tasks.spawn(server.run(async { drop(stopped.await) }));
+
     Running {
         address,
         readiness,
@@ -38,11 +42,14 @@ fn start() -> Running {
 }
 
 impl Running {
+    /// Sends `request` verbatim on a new connection, and returns the whole response.
     async fn raw(&self, request: &str) -> String {
         let mut stream = TcpStream::connect(self.address).await.unwrap();
         stream.write_all(request.as_bytes()).await.unwrap();
+
         let mut answer = Vec::new();
-        // A server that closes with unread input resets the connection. The bytes before the reset count.
+        // A server that closes with unread input resets the connection. Ignore that error and keep
+        // the bytes that arrived before it.
         let _ = stream.read_to_end(&mut answer).await;
         String::from_utf8(answer).unwrap()
     }
@@ -65,6 +72,7 @@ async fn the_four_paths_answer() {
         live.starts_with("HTTP/1.1 200 OK\r\n") && body(&live) == "ok\n",
         "{live}"
     );
+
     let metrics = running.ask("GET", "/metrics").await;
     assert!(
         metrics.contains("content-type: text/plain; version=0.0.4"),
@@ -74,6 +82,7 @@ async fn the_four_paths_answer() {
         metrics.contains("\npawl_build_info{component=\"test\""),
         "{metrics}"
     );
+
     let status = running.ask("GET", "/status?verbose=1").await;
     assert!(
         status.contains("content-type: application/json\r\n"),
@@ -94,12 +103,14 @@ async fn readiness_follows_its_latches() {
     let latch = running.readiness.latch("policies");
     let concern = running.readiness.concern("policy/payments");
     concern.raise("no connection");
+
     let unready = running.ask("GET", "/readyz").await;
     assert!(unready.starts_with("HTTP/1.1 503 "), "{unready}");
     assert!(
         body(&unready).contains(r#""waitingFor":["policies"]"#),
         "{unready}"
     );
+
     latch.release();
     let ready = running.ask("GET", "/readyz").await;
     assert!(ready.starts_with("HTTP/1.1 200 "), "{ready}");
@@ -107,6 +118,7 @@ async fn readiness_follows_its_latches() {
         body(&ready).contains("no connection"),
         "ready with a reason: {ready}"
     );
+
     running.readiness.drain();
     assert!(
         running
@@ -134,6 +146,7 @@ async fn everything_else_is_refused() {
             "{refused}"
         );
     }
+
     for path in ["/", "/v1/locks/p/k", "/livez/", "/LIVEZ", "//livez"] {
         let unknown = running.ask("GET", path).await;
         assert!(
@@ -141,11 +154,13 @@ async fn everything_else_is_refused() {
             "{unknown}"
         );
     }
+
     let many = "x: y\r\n".repeat(MAX_HEADERS + 1);
     let refused = running
         .raw(&format!("GET /livez HTTP/1.1\r\nHost: x\r\n{many}\r\n"))
         .await;
     assert!(refused.starts_with("HTTP/1.1 431 "), "{refused}");
+
     let large = "y".repeat(MAX_HEAD_BYTES);
     let refused = running
         .raw(&format!(
@@ -153,6 +168,7 @@ async fn everything_else_is_refused() {
         ))
         .await;
     assert!(refused.starts_with("HTTP/1.1 431 "), "{refused}");
+
     assert!(
         running
             .raw("\u{16}\u{3}\u{1} tls hello\r\n\r\n")
@@ -175,11 +191,13 @@ async fn idle_connections_cannot_block_a_probe() {
     for _ in 0..MAX_CONNECTIONS * 3 {
         idle.push(TcpStream::connect(running.address).await.unwrap());
     }
+
     let live = tokio::time::timeout(Duration::from_secs(4), running.ask("GET", "/livez")).await;
     assert!(
-        live.expect("before the idle ones time out")
+        live.expect("the probe is served before the idle connections time out")
             .starts_with("HTTP/1.1 200 ")
     );
+
     let mut closed = 0;
     for stream in &mut idle {
         let mut byte = [0];
@@ -188,7 +206,7 @@ async fn idle_connections_cannot_block_a_probe() {
     }
     assert!(
         closed >= MAX_CONNECTIONS * 2,
-        "{closed} of the oldest are closed"
+        "only {closed} idle connections were closed"
     );
 }
 
@@ -197,9 +215,10 @@ async fn a_slow_request_head_times_out() {
     let running = start();
     let mut stream = TcpStream::connect(running.address).await.unwrap();
     stream.write_all(b"GET /livez HT").await.unwrap();
+
     let mut answer = Vec::new();
     let closed = tokio::time::timeout(HEAD_TIMEOUT * 2, stream.read_to_end(&mut answer)).await;
-    assert!(closed.is_ok(), "closed by the server");
+    assert!(closed.is_ok(), "the server closes the connection");
 }
 
 #[tokio::test]
@@ -211,9 +230,11 @@ async fn it_shuts_down_with_connections_open() {
         ..
     } = start();
     let idle = TcpStream::connect(address).await.unwrap();
+
     stop.send(()).unwrap();
     let ended = tokio::time::timeout(SHUTDOWN_GRACE * 10, server.join_next()).await;
-    ended.expect("in time").unwrap().unwrap();
+    ended.expect("the server stops in time").unwrap().unwrap();
+
     assert!(
         TcpStream::connect(address).await.is_err(),
         "the port is free"

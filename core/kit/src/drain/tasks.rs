@@ -1,4 +1,4 @@
-//! The owner of a daemon's long-lived tasks.
+//! Owns and supervises a daemon's long-lived tasks.
 
 use std::collections::HashMap;
 use std::convert::Infallible;
@@ -10,9 +10,9 @@ use super::Drain;
 
 type BoxError = Box<dyn std::error::Error + Send + Sync>;
 
-/// The output of a task: nothing, or a result.
+/// A type that a task may return: `()`, [`Infallible`] or a `Result`.
 pub trait Ending: Send + 'static {
-    /// Converts the output to a result.
+    /// Converts the output to a result, in which an error means that the task failed.
     fn into_result(self) -> Result<(), BoxError>;
 }
 
@@ -34,47 +34,47 @@ impl<E: Into<BoxError> + Send + 'static> Ending for Result<(), E> {
     }
 }
 
-/// The reason why [`Tasks::run`] did not end in a clean drain.
+/// The reason why [`TaskSet::run`] did not finish with a clean drain.
 #[derive(Debug, thiserror::Error)]
 pub enum Failure {
-    /// An essential task ended before the drain.
+    /// An essential task exited before the drain began.
     #[error("the essential task `{name}` ended")]
     Ended {
-        /// The task.
+        /// The task's name.
         name: &'static str,
     },
     /// A task returned an error, before or during the drain.
     #[error("the task `{name}` failed: {source}")]
     Failed {
-        /// The task.
+        /// The task's name.
         name: &'static str,
-        /// Its error.
+        /// The error that the task returned.
         source: BoxError,
     },
     /// A task panicked.
     #[error("the task `{name}` panicked")]
     Panicked {
-        /// The task.
+        /// The task's name.
         name: &'static str,
     },
     /// Tasks were still running at the end of the grace period, and were aborted.
     #[error("still running after the {}s given for the drain: {}", .grace.as_secs_f64(), .names.join(", "))]
     Stuck {
-        /// The tasks, by name.
+        /// The names of the aborted tasks, sorted.
         names: Vec<&'static str>,
-        /// The grace period.
+        /// The grace period that they exceeded.
         grace: Duration,
     },
     /// The drain was forced while tasks were running, and they were aborted.
     #[error("ended by force while running: {}", .names.join(", "))]
     Forced {
-        /// The tasks, by name.
+        /// The names of the aborted tasks, sorted.
         names: Vec<&'static str>,
     },
 }
 
 impl Failure {
-    /// The kind of failure, as a short word for the log.
+    /// Returns the kind of error as a single word, for logs.
     pub const fn category(&self) -> &'static str {
         match self {
             Self::Ended { .. } => "ended",
@@ -86,7 +86,8 @@ impl Failure {
     }
 }
 
-/// A set of named tasks with an owner that waits for them. Dropping it aborts them.
+/// A set of named tasks that [`TaskSet::run`] supervises and waits for. Dropping the set aborts
+/// them.
 #[derive(Debug, Default)]
 pub struct Tasks {
     set: JoinSet<Result<(), BoxError>>,
@@ -101,22 +102,22 @@ struct Task {
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Kind {
-    /// Must not end before the drain.
+    /// Must not exit before the drain begins.
     Essential,
-    /// May end by itself.
+    /// May exit at any time. The drain waits for it.
     Background,
-    /// May end by itself. The drain does not wait for it.
+    /// May exit at any time. The drain does not wait for it.
     Onlooker,
 }
 
 impl Tasks {
-    /// An empty set.
+    /// Creates an empty set.
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// Starts a task that the process cannot work without: if it ends before the drain, the process ends. Must be
-    /// called inside a tokio runtime.
+    /// Spawns a task that the process cannot work without. If the task exits before the drain
+    /// begins, the process shuts down. Must be called inside a tokio runtime.
     pub fn essential<F>(&mut self, name: &'static str, work: F)
     where
         F: Future<Output: Ending> + Send + 'static,
@@ -124,7 +125,8 @@ impl Tasks {
         self.spawn(name, Kind::Essential, work);
     }
 
-    /// The same for a task that is not `Send`. Must be called inside a [`tokio::task::LocalSet`].
+    /// Like [`TaskSet::spawn_essential`], but for a task that is not `Send`. Must be called inside
+    /// a [`tokio::task::LocalSet`].
     pub fn essential_local<F>(&mut self, name: &'static str, work: F)
     where
         F: Future<Output: Ending> + 'static,
@@ -136,8 +138,8 @@ impl Tasks {
         self.running.insert(task.id(), Task { name, kind });
     }
 
-    /// Starts a task that may end by itself. If it returns an error or panics, the process ends; a task that can
-    /// recover from an error must handle it itself.
+    /// Spawns a task that may exit at any time. If it returns an error or panics, the process shuts
+    /// down, so the task must handle recoverable errors itself.
     pub fn background<F>(&mut self, name: &'static str, work: F)
     where
         F: Future<Output: Ending> + Send + 'static,
@@ -145,8 +147,9 @@ impl Tasks {
         self.spawn(name, Kind::Background, work);
     }
 
-    /// Starts a task that has no work to finish, such as [`super::Signals::run`], which usually waits in vain for a
-    /// second signal. The drain does not wait for it, and aborts it at the end.
+    /// Spawns a task that has no work to finish at shutdown. The drain does not wait for it, and
+    /// aborts it at the end. An example is [`super::ShutdownSignals::run`], which waits for a
+    /// second signal that usually never comes.
     pub fn onlooker<F>(&mut self, name: &'static str, work: F)
     where
         F: Future<Output: Ending> + Send + 'static,
@@ -162,22 +165,23 @@ impl Tasks {
         self.running.insert(task.id(), Task { name, kind });
     }
 
-    /// Runs until the drain begins or a task fails. Then drains: waits for all tasks for at most `grace`, and aborts
-    /// the remaining ones. No task is left when it returns.
+    /// Runs until the drain begins or a task fails, and then drains: it waits up to `grace` for the
+    /// tasks to exit, and aborts the rest. No task is running when it returns.
     ///
     /// # Errors
-    /// The first failure. A clean drain returns `Ok`.
+    /// Returns the first error, whether it occurred before or during the drain.
     pub async fn run(mut self, drain: &Drain, grace: Duration) -> Result<(), Failure> {
         let signal = drain.signal();
         let first = tokio::select! {
-            // The signal is polled first, because a task that ends on account of the drain may be ready in the same
-            // poll.
+            // Poll the signal first. A task that exits because of the drain may be ready in the
+            // same poll, and must not be mistaken for a failure.
             biased;
             () = signal.draining() => None,
             failure = self.failure() => Some(failure),
         };
+
         if let Some(failure) = &first {
-            tracing::error!(category = failure.category(), error = %failure, "a task ended; draining");
+            tracing::error!(category = failure.category(), error = %failure, "a task exited unexpectedly; draining");
         }
         drain.start();
 
@@ -187,12 +191,14 @@ impl Tasks {
             () = signal.forced() => Some(Failure::Forced { names: self.names() }),
             () = tokio::time::sleep(grace) => Some(Failure::Stuck { names: self.names(), grace }),
         };
+
         self.set.abort_all();
         while self.set.join_next().await.is_some() {}
+
         first.or(left).map_or(Ok(()), Err)
     }
 
-    /// Waits until a task fails, for ever if none does. Cancel safe.
+    /// Waits until a task fails, and never completes if none does. Cancel safe.
     async fn failure(&mut self) -> Failure {
         loop {
             match self.set.join_next_with_id().await {
@@ -206,8 +212,8 @@ impl Tasks {
         }
     }
 
-    /// Waits until only onlookers are left. Returns the first failure among the others. If it is cancelled, a failure
-    /// that it has already seen is lost.
+    /// Waits until only auxiliary tasks are left, and returns the first error of any task that
+    /// exits in the meantime. Not cancel safe: an error that it has already seen is lost.
     async fn drained(&mut self) -> Option<Failure> {
         let mut first = None;
         while self
@@ -222,9 +228,12 @@ impl Tasks {
             }
             first = first.or(failure);
         }
+
         first
     }
 
+    /// Removes a task that has exited from `running`, and returns the error that its exit amounts
+    /// to, if any.
     fn failure_of(
         &mut self,
         ended: Result<(Id, Result<(), BoxError>), JoinError>,
@@ -232,6 +241,7 @@ impl Tasks {
     ) -> Option<Failure> {
         let id = ended.as_ref().map_or_else(JoinError::id, |(id, _)| *id);
         let Task { name, kind } = self.running.remove(&id)?;
+
         match ended {
             Ok((_, Ok(()))) => {
                 (kind == Kind::Essential && is_running).then_some(Failure::Ended { name })

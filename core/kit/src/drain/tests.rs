@@ -6,11 +6,11 @@ use super::*;
 
 const LONG: Duration = Duration::from_mins(1);
 
-/// Runs the tasks to their end. Panics if they do not end in time, so that the test does not hang.
+/// Runs the tasks to completion. Panics if that takes too long, so that the test does not hang.
 async fn run(tasks: Tasks, drain: &Drain, grace: Duration) -> Result<(), Failure> {
     tokio::time::timeout(LONG / 2, tasks.run(drain, grace))
         .await
-        .expect("an end within half a minute")
+        .expect("the tasks finish within half a minute")
 }
 
 #[tokio::test]
@@ -19,11 +19,13 @@ async fn every_clone_of_a_signal_is_notified_even_a_later_one() {
     let signal = drain.signal();
     let early = signal.draining();
     assert!(!signal.is_draining());
+
     drain.clone().start();
     drain.start();
     early.await;
     signal.clone().await;
     assert_eq!(drain.signal().phase(), Phase::Draining);
+
     drain.force();
     drain.start();
     signal.forced().await;
@@ -53,6 +55,7 @@ async fn a_clean_drain_is_no_failure() {
             drain.signal().await;
         }
     });
+
     run(tasks, &drain, LONG).await.unwrap();
 }
 
@@ -67,6 +70,7 @@ async fn an_essential_task_that_ends_drains_the_others_and_fails() {
         let _ = drained.send(());
     });
     tasks.essential("renewer", async {});
+
     let failure = run(tasks, &drain, LONG).await.unwrap_err();
     assert!(
         matches!(failure, Failure::Ended { name: "renewer" }),
@@ -98,6 +102,7 @@ async fn errors_and_panics_are_reported_with_the_name_of_the_task() {
     );
 }
 
+/// Makes an assertion fail at run time, so that a task panics.
 const fn drain_is_red() -> bool {
     false
 }
@@ -113,6 +118,7 @@ async fn tasks_that_do_not_end_in_time_are_aborted_and_named() {
         drop(held);
     });
     tasks.essential("quick", async {});
+
     let failure = run(tasks, &drain, Duration::from_millis(30))
         .await
         .unwrap_err();
@@ -129,7 +135,8 @@ async fn tasks_that_do_not_end_in_time_are_aborted_and_named() {
 
 #[test]
 fn the_second_signal_does_not_wait() {
-    // This runs in a process of its own, because signal handlers cannot be removed, and Ctrl-C has to end a test run.
+    // The test runs in a child process, because signal handlers cannot be removed and Ctrl-C must
+    // still stop the test run.
     let child = std::process::Command::new(std::env::current_exe().unwrap())
         .args(["--exact", "drain::tests::two_signals", "--ignored"])
         .output()
@@ -142,7 +149,7 @@ fn the_second_signal_does_not_wait() {
 }
 
 #[tokio::test]
-#[ignore = "the test above runs it as a process of its own"]
+#[ignore = "the test above runs it in a child process"]
 async fn two_signals() {
     let drain = Drain::new();
     let signals = Signals::install().unwrap();
@@ -156,6 +163,7 @@ async fn two_signals() {
         assert_eq!(seen.phase(), Phase::Draining);
         raise("INT");
     });
+
     let failure = run(tasks, &drain, LONG).await.unwrap_err();
     assert!(
         matches!(&failure, Failure::Forced { names } if names.contains(&"stuck")),
@@ -169,6 +177,7 @@ async fn one_signal_is_enough_for_a_clean_end() {
     let stop = drain.signal();
     let mut tasks = Tasks::new();
     tasks.onlooker("signals", std::future::pending::<()>());
+
     let local = tokio::task::LocalSet::new();
     let ended = local.run_until(async {
         let not_send = std::rc::Rc::new(());
@@ -179,10 +188,11 @@ async fn one_signal_is_enough_for_a_clean_end() {
         drain.start();
         tokio::time::timeout(LONG, tasks.run(&drain, LONG)).await
     });
+
     assert!(ended.await.unwrap().is_ok());
 }
 
-/// Sends this process a signal, which [`Signals`] has already caught.
+/// Sends a signal to this process. [`ShutdownSignals`] must already be installed.
 fn raise(name: &str) {
     let pid = std::process::id().to_string();
     let sent = std::process::Command::new("kill")

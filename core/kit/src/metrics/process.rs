@@ -1,4 +1,4 @@
-//! Metrics of the process, under the names that all Prometheus client libraries use.
+//! Process metrics, under the standard names that all Prometheus client libraries use.
 
 use std::fs;
 
@@ -8,10 +8,10 @@ use prometheus::{Counter, Gauge};
 use rustix::param::{clock_ticks_per_second, page_size};
 use rustix::process::{Resource, getrlimit};
 
-/// Reads a value; `None` if the system does not show it.
+/// Reads the value of one gauge. Returns `None` if the system does not expose it.
 type Reading = fn(&Stat) -> Option<u64>;
 
-/// The name, help and source of each gauge.
+/// The name, help text and reader of each gauge.
 const GAUGES: [(&str, &str, Reading); 6] = [
     (
         "process_open_fds",
@@ -52,7 +52,7 @@ pub(super) struct ProcessCollector {
     gauges: Vec<(Gauge, Reading)>,
 }
 
-/// The fields that are used from `/proc/self/stat`; see `proc_pid_stat(5)`.
+/// The fields of `/proc/self/stat` that the metrics use (see `proc_pid_stat(5)`).
 struct Stat {
     cpu_ticks: u64,
     threads: u64,
@@ -63,10 +63,12 @@ struct Stat {
 
 impl Stat {
     fn parse(text: &str) -> Option<Self> {
-        // The fields start after the program's name, which is in brackets and may itself contain spaces and brackets.
+        // The fields start after the program's name, which is in parentheses and may itself contain
+        // spaces and parentheses.
         let fields: Vec<&str> = text.rsplit_once(')')?.1.split_whitespace().collect();
-        // Field n of the manual page is at n - 3 here.
+        // The manual page counts fields from 1, and the first two (pid and name) were skipped.
         let field = |n: usize| fields.get(n - 3)?.parse::<u64>().ok();
+
         Some(Self {
             cpu_ticks: field(14)?.checked_add(field(15)?)?,
             threads: field(20)?,
@@ -77,16 +79,18 @@ impl Stat {
     }
 }
 
-/// Reading the directory opens one descriptor itself.
+/// Counts the open file descriptors, except the one that is opened to list them.
 fn open_files(_: &Stat) -> Option<u64> {
     (fs::read_dir("/proc/self/fd").ok()?.count() as u64).checked_sub(1)
 }
 
+/// Returns the start time of the process in Unix seconds.
 fn start_time(stat: &Stat) -> Option<u64> {
     let machine = fs::read_to_string("/proc/stat").ok()?;
     let boot = machine
         .lines()
         .find_map(|line| line.strip_prefix("btime "))?;
+
     Some(boot.trim().parse::<u64>().ok()? + stat.start_ticks / clock_ticks_per_second())
 }
 
@@ -117,6 +121,7 @@ impl Collector for ProcessCollector {
                 gauge.set(read(&stat).map_or(gauge.get(), |value| value as f64));
             }
         }
+
         let gauges = self.gauges.iter().flat_map(|(gauge, _)| gauge.collect());
         gauges.chain(self.cpu.collect()).collect()
     }
@@ -132,6 +137,7 @@ mod tests {
             .map(|n| if n == 3 { "S".into() } else { n.to_string() })
             .collect();
         let stat = Stat::parse(&format!("7 (a) b (c)) {}", fields.join(" "))).unwrap();
+
         assert_eq!(
             (stat.cpu_ticks, stat.threads, stat.start_ticks),
             (14 + 15, 20, 22)

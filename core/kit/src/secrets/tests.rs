@@ -2,12 +2,14 @@ use std::os::unix::fs::symlink;
 
 use super::*;
 
+/// Creates a secrets directory in which the policy `payments` has these files.
 fn dir_with(files: &[(&str, &[u8])]) -> (tempfile::TempDir, SecretDir) {
     let dir = tempfile::tempdir().unwrap();
     fs::create_dir(dir.path().join("payments")).unwrap();
     for (name, content) in files {
         fs::write(dir.path().join("payments").join(name), content).unwrap();
     }
+
     let secrets = SecretDir::new(dir.path());
     (dir, secrets)
 }
@@ -20,6 +22,7 @@ fn files_are_read_without_their_last_newline() {
         ("tls.key", b"key\r\n"),
     ]);
     let secrets = secrets.load("payments").unwrap();
+
     let get = |file| secrets.get(file).map(Secret::expose);
     assert_eq!(get(SecretFile::Username), Some("app"));
     assert_eq!(get(SecretFile::Password), Some(" pa ss \n"));
@@ -31,12 +34,14 @@ fn files_are_read_without_their_last_newline() {
 fn a_missing_file_is_named_when_it_is_required() {
     let (dir, secrets) = dir_with(&[("username", b"\n")]);
     let path = dir.path().display().to_string();
+
     let loaded = secrets.load("payments").unwrap();
     let error = loaded.require(SecretFile::Username).unwrap_err();
     assert_eq!(
         error.to_string(),
         format!("{path}/payments/username is missing or empty")
     );
+
     let error = secrets
         .load("orders")
         .unwrap()
@@ -54,6 +59,7 @@ fn an_unreadable_file_is_reported_with_path_and_cause() {
     let full = vec![b'x'; MAX_SECRET_BYTES];
     let (dir, secrets) = dir_with(&[("password", &full)]);
     assert!(secrets.load("payments").is_ok(), "at the limit");
+
     let password = dir.path().join("payments/password");
     let message = |content: &[u8]| {
         fs::write(&password, content).unwrap();
@@ -62,6 +68,7 @@ fn an_unreadable_file_is_reported_with_path_and_cause() {
             .to_string()
             .replace(&dir.path().display().to_string(), "DIR")
     };
+
     assert_eq!(
         message(&[full.as_slice(), b"x"].concat()),
         "DIR/payments/password is larger than 65536 bytes"
@@ -70,12 +77,15 @@ fn an_unreadable_file_is_reported_with_path_and_cause() {
         message(b"hunter2\xff"),
         "DIR/payments/password is not UTF-8 text"
     );
+
     fs::remove_file(&password).unwrap();
     fs::create_dir(&password).unwrap();
     assert!(matches!(
         secrets.load("payments"),
         Err(SecretError::NotAFile { .. })
     ));
+
+    // A symlink that points to itself cannot be read.
     fs::remove_dir(&password).unwrap();
     symlink("password", &password).unwrap();
     let error = secrets.load("payments").unwrap_err();
@@ -97,6 +107,7 @@ fn a_name_cannot_leave_the_directory() {
 fn no_part_of_a_secret_is_shown() {
     let (_dir, secrets) = dir_with(&[("password", b"hunter2")]);
     let secrets = secrets.load("payments").unwrap();
+
     let shown = format!("{secrets:?} {:?}", secrets.fingerprint());
     assert!(
         !shown.contains("hunter2") && shown.contains("Secret(..)"),
@@ -109,12 +120,17 @@ fn the_fingerprint_changes_with_any_file_and_only_then() {
     let (dir, secrets) = dir_with(&[("username", b"ab"), ("password", b"c")]);
     let before = secrets.load("payments").unwrap().fingerprint();
     assert_eq!(secrets.load("payments").unwrap().fingerprint(), before);
+
+    // The concatenation of the files stays the same, but the boundary between them moves.
     fs::write(dir.path().join("payments/username"), "a").unwrap();
     fs::write(dir.path().join("payments/password"), "bc").unwrap();
     assert_ne!(secrets.load("payments").unwrap().fingerprint(), before);
+
     fs::write(dir.path().join("payments/username"), "ab").unwrap();
     fs::write(dir.path().join("payments/password"), "c").unwrap();
     assert_eq!(secrets.load("payments").unwrap().fingerprint(), before);
+
+    // The same content moves to another file.
     fs::rename(
         dir.path().join("payments/password"),
         dir.path().join("payments/tls.key"),
@@ -123,7 +139,8 @@ fn the_fingerprint_changes_with_any_file_and_only_then() {
     assert_ne!(secrets.load("payments").unwrap().fingerprint(), before);
 }
 
-/// Updates the files as the kubelet does: creates a new directory, replaces the link, and deletes the old directory.
+/// Updates the files the way the kubelet does: creates a new directory, swaps the symlink, and
+/// deletes the old directory.
 fn kubelet_write(mount: &Path, version: usize) {
     let old = fs::read_link(mount.join(KUBELET_DATA)).ok();
     let new = format!("..{version}");
@@ -131,6 +148,7 @@ fn kubelet_write(mount: &Path, version: usize) {
     for file in SecretFile::ALL {
         fs::write(mount.join(&new).join(file.name()), version.to_string()).unwrap();
     }
+
     symlink(&new, mount.join("..data_tmp")).unwrap();
     fs::rename(mount.join("..data_tmp"), mount.join(KUBELET_DATA)).unwrap();
     if let Some(old) = old {
@@ -151,6 +169,7 @@ fn files_of_two_versions_are_never_mixed() {
         )
         .unwrap();
     }
+
     std::thread::scope(|scope| {
         let writer = scope.spawn(|| {
             for version in 1..=200 {
@@ -158,6 +177,7 @@ fn files_of_two_versions_are_never_mixed() {
                 std::thread::sleep(std::time::Duration::from_millis(1));
             }
         });
+
         let secrets = SecretDir::new(dir.path());
         let mut seen = std::collections::BTreeSet::new();
         while !writer.is_finished() {
@@ -168,6 +188,7 @@ fn files_of_two_versions_are_never_mixed() {
             }
             seen.insert(first.to_owned());
         }
+
         assert!(seen.len() > 2, "the swap really happened: {seen:?}");
     });
 }

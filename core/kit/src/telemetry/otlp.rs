@@ -1,4 +1,4 @@
-//! The export of spans, configured by the standard `OTEL_*` variables
+//! Exports spans over OTLP, as configured by the standard `OTEL_*` variables
 //! (<https://opentelemetry.io/docs/specs/otel/protocol/exporter/>).
 
 use std::time::Duration;
@@ -15,46 +15,54 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 const SERVICE_NAME: Key = Key::from_static_str("service.name");
 const SERVICE_VERSION: Key = Key::from_static_str("service.version");
 
-/// Starts the export. Returns `None` if the environment does not ask for it.
+/// Starts exporting spans. Returns `None` if the environment does not enable the export.
 ///
-/// Spans are exported if `OTEL_EXPORTER_OTLP_ENDPOINT` or `OTEL_EXPORTER_OTLP_TRACES_ENDPOINT` is set, unless
-/// `OTEL_SDK_DISABLED` is `true` or `OTEL_TRACES_EXPORTER` is `none`. Headers, timeouts, sampler, resource, batch sizes
-/// and certificates come from the standard variables too.
+/// Spans are exported if `OTEL_EXPORTER_OTLP_ENDPOINT` or `OTEL_EXPORTER_OTLP_TRACES_ENDPOINT` is
+/// set, unless `OTEL_SDK_DISABLED` is `true` or `OTEL_TRACES_EXPORTER` is `none`. Headers,
+/// timeouts, sampler, resource, batch sizes and certificates come from the standard variables too.
 pub(super) fn start(options: &Options) -> Result<Option<SdkTracerProvider>, String> {
     if !is_asked_for(&variable)? {
         return Ok(None);
     }
+
     let exporter = SpanExporter::builder()
         .with_http()
         .with_http_client(transport(&variable))
         .build()
         .map_err(|error| error.to_string())?;
-    // The SDK's default sampler reads `OTEL_TRACES_SAMPLER`; without it, it is `parentbased_always_on`.
+
+    // The SDK's default sampler reads `OTEL_TRACES_SAMPLER`, and falls back to
+    // `parentbased_always_on`.
     let provider = SdkTracerProvider::builder()
         .with_batch_exporter(exporter)
         .with_resource(resource(options));
     Ok(Some(provider.build()))
 }
 
-/// An environment variable. An empty one counts as unset, as the specification requires.
+/// Reads an environment variable. An empty value is treated as unset, as the specification
+/// requires.
 fn variable(name: &str) -> Option<String> {
     std::env::var(name)
         .ok()
         .filter(|value| !value.trim().is_empty())
 }
 
-/// A variable that may be set for traces alone or for all signals.
+/// Reads the exporter setting `name`. The variable for traces takes precedence over the one for all
+/// signals.
 fn for_traces(read: &impl Fn(&str) -> Option<String>, name: &str) -> Option<String> {
     read(&format!("OTEL_EXPORTER_OTLP_TRACES_{name}"))
         .or_else(|| read(&format!("OTEL_EXPORTER_OTLP_{name}")))
 }
 
+/// Returns whether the environment enables the export, or an error message if it selects an
+/// unsupported exporter or protocol.
 fn is_asked_for(read: &impl Fn(&str) -> Option<String>) -> Result<bool, String> {
     let disabled =
         read("OTEL_SDK_DISABLED").is_some_and(|value| value.eq_ignore_ascii_case("true"));
     if disabled || for_traces(read, "ENDPOINT").is_none() {
         return Ok(false);
     }
+
     match read("OTEL_TRACES_EXPORTER").as_deref() {
         None | Some("otlp") => {}
         Some("none") => return Ok(false),
@@ -64,6 +72,7 @@ fn is_asked_for(read: &impl Fn(&str) -> Option<String>) -> Result<bool, String> 
             ));
         }
     }
+
     match for_traces(read, "PROTOCOL").as_deref() {
         None | Some("http/protobuf") => Ok(true),
         Some(other) => Err(format!(
@@ -83,11 +92,12 @@ fn transport(read: &impl Fn(&str) -> Option<String>) -> Transport {
     }
 }
 
-/// The resource that describes this process. The environment takes precedence; the program's own name and version fill
-/// the gaps.
+/// Builds the resource that describes this process. Values from the environment take precedence
+/// over the program's own name and version.
 fn resource(options: &Options) -> Resource {
     let given = Resource::builder().build();
     let mut builder = Resource::builder();
+
     let unnamed = given
         .get(&SERVICE_NAME)
         .is_none_or(|name| name.as_str().starts_with("unknown_service"));
@@ -97,6 +107,7 @@ fn resource(options: &Options) -> Resource {
     if given.get(&SERVICE_VERSION).is_none() {
         builder = builder.with_attribute(KeyValue::new(SERVICE_VERSION, options.version));
     }
+
     builder.build()
 }
 
@@ -117,6 +128,7 @@ mod tests {
     #[test]
     fn spans_are_exported_only_if_an_endpoint_is_set() {
         let asked = |set: &[(&str, &str)]| is_asked_for(&read(set)).unwrap();
+
         assert!(!asked(&[]));
         assert!(!asked(&[
             ("OTEL_SERVICE_NAME", "x"),
@@ -138,6 +150,7 @@ mod tests {
         let text = refused(&[ENDPOINT, ("OTEL_EXPORTER_OTLP_PROTOCOL", "grpc")]);
         assert!(text.contains("`grpc`; give http/protobuf"), "{text}");
         assert!(refused(&[ENDPOINT, ("OTEL_TRACES_EXPORTER", "jaeger")]).contains("`jaeger`"));
+
         let both = [
             ENDPOINT,
             ("OTEL_EXPORTER_OTLP_PROTOCOL", "grpc"),
@@ -159,6 +172,7 @@ mod tests {
             ("OTEL_EXPORTER_OTLP_TRACES_TIMEOUT", "7"),
         ];
         assert_eq!(timeout(&both), Duration::from_millis(7));
+
         let files = transport(&read(&[("OTEL_EXPORTER_OTLP_CERTIFICATE", "/ca.pem")]));
         assert_eq!(
             files.authorities.as_deref(),

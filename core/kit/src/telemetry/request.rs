@@ -1,4 +1,4 @@
-//! The trace of one request, by W3C Trace Context (<https://www.w3.org/TR/trace-context/>).
+//! Traces one request according to W3C Trace Context (<https://www.w3.org/TR/trace-context/>).
 
 use http::header::{HeaderMap, HeaderName, HeaderValue};
 use opentelemetry::propagation::{Extractor, TextMapPropagator};
@@ -14,13 +14,14 @@ use super::REQUEST_TARGET;
 const TRACEPARENT: HeaderName = HeaderName::from_static("traceparent");
 const TRACESTATE: HeaderName = HeaderName::from_static("tracestate");
 
-/// The longest header that is read, in bytes, because each queued span keeps its `tracestate`. The recommendation asks for 512.
+/// The maximum length of a trace header, in bytes. Longer ones are ignored, because each queued
+/// span keeps its `tracestate`. The W3C recommendation requires support for 512.
 const MAX_HEADER: usize = 1024;
 
 /// The trace context that a request arrived with, and its span in this process.
 ///
-/// Without a subscriber for it (no export, no debug log) there is no span, and nothing is allocated or parsed. The
-/// trace id is then read from the header on demand.
+/// If no subscriber is interested (no export and no debug logging), there is no span, and nothing
+/// is allocated or parsed. The trace id is then parsed from the header on demand.
 #[derive(Clone, Debug)]
 pub struct RequestTrace {
     span: Span,
@@ -28,8 +29,8 @@ pub struct RequestTrace {
 }
 
 impl RequestTrace {
-    /// Starts the server span of a request. `route` is the pattern and not the path, because it is part of the span's
-    /// name, and the number of names must stay small.
+    /// Starts the server span of a request. `route` must be the route's pattern and not the actual
+    /// path, because it becomes part of the span's name, and span names must have low cardinality.
     pub fn begin(headers: &HeaderMap, method: &http::Method, route: &'static str) -> Self {
         let span = tracing::debug_span!(
             target: REQUEST_TARGET,
@@ -42,33 +43,40 @@ impl RequestTrace {
             otel.status_code = Empty,
             trace_id = Empty,
         );
+
         let traceparent = headers.get(TRACEPARENT).cloned();
         let trace = Self { span, traceparent };
         if !trace.span.is_disabled() {
-            // An error means that spans are only logged, where they have no parent.
+            // Setting the parent fails if spans are only logged and not exported. They need no
+            // parent in that case.
             let _ = trace.span.set_parent(trace.caller(headers.get(TRACESTATE)));
             trace.span.record("trace_id", trace.trace_id().map(display));
         }
+
         trace
     }
 
-    /// The span, for `tracing::Instrument`; a disabled one if no subscriber wants it.
+    /// Returns the span, for use with `tracing::Instrument`. It is disabled if no subscriber is
+    /// interested.
     pub const fn span(&self) -> &Span {
         &self.span
     }
 
-    /// The trace id, for `traceId` in problems: the caller's, or that of a new trace if spans are exported.
+    /// Returns the trace id, for `traceId` in problems. It is the caller's id if the request has
+    /// one, and otherwise the id of a new trace if spans are exported.
     pub fn trace_id(&self) -> Option<TraceId> {
         let ids = [self.span.context(), self.caller(None)]
             .map(|context| context.span().span_context().trace_id());
         ids.into_iter().find(|id| *id != TraceId::INVALID)
     }
 
-    /// Records the status of the response; 5xx marks the span as failed. The span ends when its last clone is dropped.
+    /// Records the response's status. A 5xx status marks the span as failed. The span ends when its
+    /// last clone is dropped.
     pub fn answered(&self, status: http::StatusCode) {
         if self.span.is_disabled() {
             return;
         }
+
         self.span
             .record("http.response.status_code", status.as_u16());
         if status.is_server_error() {
@@ -76,14 +84,14 @@ impl RequestTrace {
         }
     }
 
-    /// The caller's context; an empty one if `traceparent` is missing or invalid.
+    /// Extracts the caller's context, which is empty if `traceparent` is missing or invalid.
     fn caller(&self, state: Option<&HeaderValue>) -> Context {
         let parent = self.traceparent.as_ref();
         TraceContextPropagator::new().extract_with_context(&Context::new(), &Sent { parent, state })
     }
 }
 
-/// The two headers, for the propagator.
+/// The `traceparent` and `tracestate` headers, in the form that the propagator reads.
 struct Sent<'a> {
     parent: Option<&'a HeaderValue>,
     state: Option<&'a HeaderValue>,

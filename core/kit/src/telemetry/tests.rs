@@ -1,5 +1,5 @@
-//! Tests with logs in memory, and with spans that a child process exports to a real collector on the loopback
-//! interface.
+//! Tests of logs, which are captured in memory, and of spans, which a child process exports to a
+//! collector on the loopback interface.
 
 use std::convert::Infallible;
 use std::io::Write;
@@ -59,13 +59,15 @@ impl Write for Lines {
     }
 }
 
-/// Runs `work` with a subscriber of its own and returns the lines that it logged. No OTLP endpoint is set in tests.
+/// Runs `work` with its own subscriber, and returns the lines that it logged. Tests run without an
+/// OTLP endpoint.
 fn logged(format: LogFormat, filter: &str, work: impl FnOnce()) -> String {
     let lines = Lines::default();
     let writer = lines.clone();
     let (subscriber, telemetry) =
         build(&options(format, filter), move || writer.clone(), false).unwrap();
     assert!(telemetry.0.is_none());
+
     tracing::subscriber::with_default(subscriber, work);
     let bytes = lines.0.lock().clone();
     String::from_utf8(bytes).unwrap()
@@ -77,6 +79,7 @@ fn a_json_line_is_one_object_with_its_fields() {
         tracing::info!(policy = "payments", "reloaded \"it\"");
         tracing::debug!("not this");
     });
+
     let value: serde_json::Value = serde_json::from_str(line.trim()).unwrap();
     assert_eq!(
         (&value["level"], &value["policy"]),
@@ -97,17 +100,20 @@ fn a_level_without_a_target_applies_to_pawl_only() {
         tracing::debug!(target: "hyper::proto", "with header values");
         tracing::info!(target: "hyper", "fine");
     };
+
     let lines = logged(LogFormat::Text, "trace", all);
     assert!(
         lines.contains("ours\n") && lines.contains("ours too") && lines.contains("fine"),
         "{lines}"
     );
     assert!(!lines.contains("with header values"), "{lines}");
+
     let lines = logged(LogFormat::Text, "warn,hyper=debug", all);
     assert!(
         lines.contains("with header values") && !lines.contains("ours"),
         "{lines}"
     );
+
     let lines = logged(LogFormat::Text, "debug,pawl=warn", all);
     assert!(!lines.contains("ours") && lines.contains("fine"), "{lines}");
 }
@@ -129,8 +135,10 @@ fn without_a_subscriber_a_request_has_no_span_but_keeps_its_trace_id() {
         assert!(request.span().is_disabled());
         assert_eq!(request.trace_id().unwrap().to_string(), TRACE);
         request.answered(StatusCode::OK);
+
         let none = RequestTrace::begin(&HeaderMap::new(), &Method::GET, "/");
         assert!(none.trace_id().is_none());
+
         for invalid in [
             "",
             "00-00-00-01",
@@ -155,13 +163,14 @@ fn a_line_within_a_request_carries_its_trace_id_when_asked_for() {
         let request = RequestTrace::begin(&headers(), &Method::POST, "/v1/locks/{policy}/{key}");
         request.span().in_scope(|| tracing::info!("granted"));
     });
+
     let value: serde_json::Value = serde_json::from_str(line.trim()).unwrap();
     assert_eq!(value["span"]["trace_id"], TRACE, "{line}");
 }
 
-/// The child process of the tests below: it traces and logs one request, and shuts down cleanly.
+/// The child process of the tests below. It traces and logs one request, and shuts down cleanly.
 #[test]
-#[ignore = "the tests below run it as a process of its own, with OTEL_* variables"]
+#[ignore = "the tests below run it in a child process, with OTEL_* variables"]
 fn child() {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
@@ -174,6 +183,7 @@ fn child() {
         } else {
             headers()
         };
+
         let request = RequestTrace::begin(&headers, &Method::POST, "/v1/locks/{policy}/{key}");
         async {
             tracing::info!("granted");
@@ -183,13 +193,15 @@ fn child() {
         .await;
         request.answered(StatusCode::SERVICE_UNAVAILABLE);
         drop(request);
+
         let threads = std::fs::read_dir("/proc/self/task").unwrap().count();
         tracing::info!(threads, exports = telemetry.0.is_some(), "ending");
         telemetry.shutdown();
     });
 }
 
-/// A collector that responds with `answer` and forwards the requests that it receives.
+/// An OTLP collector that responds with a fixed status, and passes the requests that it receives to
+/// the test.
 struct Collector {
     endpoint: String,
     received: mpsc::UnboundedReceiver<(http::request::Parts, ExportTraceServiceRequest)>,
@@ -201,6 +213,7 @@ impl Collector {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let endpoint = format!("http://{}", listener.local_addr().unwrap());
         let (sender, received) = mpsc::unbounded_channel();
+
         let mut serving = JoinSet::new();
         serving.spawn(async move {
             loop {
@@ -224,6 +237,7 @@ impl Collector {
                     .unwrap();
             }
         });
+
         Self {
             endpoint,
             received,
@@ -237,6 +251,7 @@ impl Collector {
     }
 }
 
+/// Runs [`child`] with these environment variables, and returns its output and its JSON log lines.
 async fn run_child(env: &[(&str, &str)]) -> (Output, Vec<serde_json::Value>) {
     let child = tokio::process::Command::new(std::env::current_exe().unwrap())
         .args([
@@ -256,6 +271,7 @@ async fn run_child(env: &[(&str, &str)]) -> (Output, Vec<serde_json::Value>) {
         .await
         .unwrap()
         .unwrap();
+
     let text = String::from_utf8(output.stderr.clone()).unwrap();
     let lines = text
         .lines()
@@ -306,6 +322,7 @@ async fn a_collector_gets_the_span_under_the_callers_trace() {
         ),
     ])
     .await;
+
     let (parts, request) = collector.next().await;
     assert_eq!(
         (parts.method.as_str(), parts.uri.path()),
@@ -338,6 +355,7 @@ async fn a_collector_gets_the_span_under_the_callers_trace() {
         ("POST /v1/locks/{policy}/{key}", 2)
     );
     assert_eq!(span.status.unwrap().code, SpanStatus::Error as i32);
+
     let attribute = |key: &str| {
         let found = span
             .attributes
@@ -356,6 +374,7 @@ async fn a_collector_gets_the_span_under_the_callers_trace() {
         granted["span"]["trace_id"], TRACE,
         "the line carries the trace id: {granted}"
     );
+
     let ending = lines
         .iter()
         .find(|line| line["message"] == "ending")
@@ -374,6 +393,7 @@ async fn the_environment_names_service_endpoint_and_sampler() {
         ("PAWL_TEST_ROOT", "1"),
     ])
     .await;
+
     let (parts, request) = collector.next().await;
     assert_eq!(parts.uri.path(), "/custom");
     assert!(resource(&request, "service.name").unwrap().contains("mine"));
@@ -387,25 +407,28 @@ async fn the_environment_names_service_endpoint_and_sampler() {
     run_child(&[traces, off, ("PAWL_TEST_ROOT", "1")]).await;
     assert!(
         collector.received.try_recv().is_err(),
-        "a trace begun here is not sampled"
+        "a trace that starts here is not sampled"
     );
+
     run_child(&[traces, off]).await;
     let (_, request) = collector.next().await;
     assert_eq!(
         hex(&only_span(&request).trace_id),
         TRACE,
-        "the caller's decision counts"
+        "the caller's sampling decision takes precedence"
     );
 }
 
 #[tokio::test]
 async fn a_failing_collector_is_logged_once_and_has_no_other_effect() {
+    // The listener is dropped immediately, so connections to its address are refused.
     let gone = TcpListener::bind("127.0.0.1:0")
         .await
         .unwrap()
         .local_addr()
         .unwrap();
     let (_, lines) = run_child(&[("OTEL_EXPORTER_OTLP_ENDPOINT", &format!("http://{gone}"))]).await;
+
     let logged: Vec<_> = lines
         .iter()
         .filter(|line| line["message"] == "spans cannot be exported")
@@ -419,6 +442,7 @@ async fn a_failing_collector_is_logged_once_and_has_no_other_effect() {
     let mut collector = Collector::start(StatusCode::FORBIDDEN).await;
     let (_, lines) = run_child(&[("OTEL_EXPORTER_OTLP_ENDPOINT", &collector.endpoint)]).await;
     collector.next().await;
+
     let logged: Vec<_> = lines
         .iter()
         .filter(|line| line["message"] == "spans cannot be exported")
@@ -434,12 +458,13 @@ async fn a_failing_collector_is_logged_once_and_has_no_other_effect() {
 async fn a_silent_collector_delays_the_end_by_five_seconds_at_most() {
     let silent = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let endpoint = format!("http://{}", silent.local_addr().unwrap());
-    // An export alone would take longer than `run_child` waits.
+    // With this timeout, waiting for the export would take longer than `run_child` allows.
     let (_, lines) = run_child(&[
         ("OTEL_EXPORTER_OTLP_ENDPOINT", &endpoint),
         ("OTEL_EXPORTER_OTLP_TIMEOUT", "600000"),
     ])
     .await;
+
     let last = lines.last().unwrap();
     assert_eq!(last["message"], "the last spans could not be exported");
     assert!(last["error"].as_str().unwrap().contains("5s"), "{last}");
@@ -449,6 +474,7 @@ async fn a_silent_collector_delays_the_end_by_five_seconds_at_most() {
 async fn no_exporter_is_started_when_it_is_disabled() {
     let mut collector = Collector::start(StatusCode::OK).await;
     let endpoint = ("OTEL_EXPORTER_OTLP_ENDPOINT", collector.endpoint.as_str());
+
     let threads = |lines: &[serde_json::Value]| {
         let ending = lines
             .iter()
@@ -459,10 +485,12 @@ async fn no_exporter_is_started_when_it_is_disabled() {
             ending["threads"].as_u64().unwrap(),
         )
     };
+
     let (_, lines) = run_child(&[endpoint, ("OTEL_SDK_DISABLED", "true")]).await;
     let (exports, without) = threads(&lines);
     assert!(!exports);
     assert!(collector.received.try_recv().is_err());
+
     let (_, lines) = run_child(&[endpoint]).await;
     assert_eq!(
         threads(&lines),

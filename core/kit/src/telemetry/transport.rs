@@ -1,7 +1,8 @@
-//! The exporter's HTTP client. Sizes and times are bounded.
+//! The span exporter's HTTP client, with limits on response size and time.
 //!
-//! The SDK calls it on a thread of its own, without a runtime. Each export gets a runtime that ends with it, so the daemon's event
-//! loop does no work for it, and no connection or task remains.
+//! The SDK calls it on the SDK's own thread, which has no runtime. Each export creates a runtime
+//! and drops it afterwards, so the daemon's event loop is not involved, and no connection or task
+//! is left behind.
 
 use std::error::Error;
 use std::path::PathBuf;
@@ -19,29 +20,31 @@ use opentelemetry_http::{HttpClient, HttpError};
 use parking_lot::Mutex;
 use rustls::ClientConfig;
 
-/// The largest response of a collector, in bytes.
+/// The maximum size of a collector's response body, in bytes.
 const MAX_ANSWER: usize = 64 * 1024;
 
-/// The HTTP client. The files are those of `OTEL_EXPORTER_OTLP_CERTIFICATE` and the related variables.
+/// The exporter's HTTP client. Its paths come from `OTEL_EXPORTER_OTLP_CERTIFICATE` and the related
+/// variables.
 #[derive(Debug, Default)]
 pub(super) struct Transport {
     pub(super) timeout: Duration,
     pub(super) authorities: Option<PathBuf>,
-    /// The client's certificate and its key.
+    /// The paths of the client's certificate and private key.
     pub(super) pair: Option<(PathBuf, PathBuf)>,
-    /// Created at the first `https` request, because loading the system's certificate authorities takes time and memory.
+    /// Built on the first `https` request, because loading the system's certificate authorities
+    /// takes time and memory.
     pub(super) tls: OnceLock<Arc<ClientConfig>>,
-    /// The cause of the last failure, so that a collector that stays unreachable is logged once.
+    /// The cause of the last failure, so that a collector that stays unreachable is logged only
+    /// once.
     pub(super) failure: Mutex<Option<String>>,
 }
 
 impl Transport {
     async fn send(&self, request: Request<Bytes>) -> Result<Response<Bytes>, HttpError> {
-        let (client, request) = (
-            Client::builder(TokioExecutor::new()),
-            request.map(Full::new),
-        );
+        let client = Client::builder(TokioExecutor::new());
+        let request = request.map(Full::new);
         let mut tcp = HttpConnector::new();
+
         let response = if request.uri().scheme_str() == Some("https") {
             tcp.enforce_http(false);
             let tls = HttpsConnector::from((tcp, self.tls()?));
@@ -49,6 +52,7 @@ impl Transport {
         } else {
             client.build(tcp).request(request).await?
         };
+
         let (parts, body) = response.into_parts();
         let body = Limited::new(body, MAX_ANSWER).collect().await?;
         Ok(Response::from_parts(parts, body.to_bytes()))
@@ -63,6 +67,7 @@ impl Transport {
         if let Some(config) = self.tls.get() {
             return Ok(Arc::clone(config));
         }
+
         let config =
             crate::tls::config_from_files(self.authorities.as_deref(), self.pair.as_ref())?;
         Ok(Arc::clone(self.tls.get_or_init(|| config)))
@@ -76,6 +81,8 @@ impl HttpClient for Transport {
             .enable_all()
             .build()?;
         let answer = runtime.block_on(self.send_in_time(request));
+
+        // Log only when the outcome differs from that of the previous export.
         let failure = match &answer {
             Ok(response) if response.status().is_success() => None,
             Ok(response) => Some(format!("the collector answered {}", response.status())),
@@ -87,11 +94,13 @@ impl HttpClient for Transport {
                 None => tracing::info!("spans are exported again"),
             }
         }
+
         answer
     }
 }
 
-/// The client's own error only names the step that failed.
+/// Returns the message of the innermost cause. The client's own error only names the step that
+/// failed.
 fn root_cause(error: &dyn Error) -> String {
     error.source().map_or_else(|| error.to_string(), root_cause)
 }
@@ -122,11 +131,13 @@ mod tests {
             .unwrap()
     }
 
-    /// A TLS server that answers one request and returns what it received.
+    /// Starts a TLS server that responds to one request. Returns its port, a file with its
+    /// certificate, and the task that yields the request it received.
     async fn secure_server() -> (u16, tempfile::NamedTempFile, JoinSet<String>) {
         let made = rcgen::generate_simple_self_signed(vec!["localhost".to_owned()]).unwrap();
         let authorities = tempfile::NamedTempFile::new().unwrap();
         std::fs::write(authorities.path(), made.cert.pem()).unwrap();
+
         let key =
             PrivateKeyDer::from_pem_slice(made.signing_key.serialize_pem().as_bytes()).unwrap();
         let chain = vec![CertificateDer::from_pem_slice(made.cert.pem().as_bytes()).unwrap()];
@@ -136,6 +147,7 @@ mod tests {
             .with_no_client_auth()
             .with_single_cert(chain, key)
             .unwrap();
+
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let port = listener.local_addr().unwrap().port();
         let mut serving = JoinSet::new();
@@ -145,12 +157,14 @@ mod tests {
             let Ok(mut stream) = acceptor.accept(stream).await else {
                 return String::new();
             };
+
             let mut read = Vec::new();
             while !read.ends_with(b"spans") {
                 let mut byte = [0];
                 stream.read_exact(&mut byte).await.unwrap();
                 read.push(byte[0]);
             }
+
             stream
                 .write_all(b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok")
                 .await
@@ -158,6 +172,7 @@ mod tests {
             stream.shutdown().await.unwrap();
             String::from_utf8(read).unwrap()
         });
+
         (port, authorities, serving)
     }
 
@@ -166,8 +181,10 @@ mod tests {
         let (port, authorities, mut serving) = secure_server().await;
         let transport = trusting(authorities.path());
         let uri = format!("https://user:word@localhost:{port}/v1/traces");
+
         let answer = transport.send(request(&uri)).await.unwrap();
         assert_eq!(answer.body(), "ok");
+
         let read = serving.join_next().await.unwrap().unwrap();
         assert!(read.starts_with("POST /v1/traces HTTP/1.1\r\n"), "{read}");
         assert!(
@@ -190,6 +207,7 @@ mod tests {
             Some("unknown_ca"),
             "{error}"
         );
+
         let transport = trusting("/nowhere/ca.pem".as_ref());
         let sent = transport.send(request(&format!("https://localhost:{port}/")));
         assert_eq!(
@@ -213,11 +231,12 @@ mod tests {
         transport.timeout = SOON;
         let flood = async {
             let (mut stream, _) = listener.accept().await.unwrap();
-            // The client accepts a response only after its request.
+            // The client rejects a response that arrives before it has sent its request.
             stream.read_u8().await.unwrap();
             stream.write_all(b"HTTP/1.1 200 OK\r\n\r\n").await.unwrap();
             while stream.write_all(&[b'x'; 4096]).await.is_ok() {}
         };
+
         let request = request(&uri);
         let (answer, ()) =
             tokio::time::timeout(SOON, async { tokio::join!(transport.send(request), flood) })

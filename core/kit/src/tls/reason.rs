@@ -1,4 +1,4 @@
-//! The reason of a failed handshake, in one word.
+//! Classifies failed TLS handshakes, and explains how to fix them.
 
 use std::error::Error as StdError;
 use std::io;
@@ -6,13 +6,13 @@ use std::sync::Arc;
 
 use rustls::{AlertDescription, CertificateError, Error};
 
-/// The largest number of causes to follow.
+/// The maximum depth to which an error's chain of causes is followed.
 const MAX_CAUSES: usize = 16;
 
-/// The reason of a failed handshake, from a closed list of words: suitable as a metric label and as the `reason` of a
-/// problem.
+/// Returns the reason for a failed handshake. It comes from a fixed set of identifiers, so it is
+/// suitable as a metric label and as the `reason` of a problem.
 ///
-/// Words with the prefix `client_` mean that the server refused the client's certificate.
+/// Reasons that start with `client_` mean that the server rejected the client's certificate.
 pub fn tls_error_reason(error: &Error) -> &'static str {
     match error {
         Error::InvalidCertificate(error) => certificate_reason(error),
@@ -26,7 +26,8 @@ pub fn tls_error_reason(error: &Error) -> &'static str {
     }
 }
 
-/// The meaning of a reason and its remedy, as the rest of a sentence that begins with the server.
+/// Explains a `reason` and its remedy. The text completes a sentence whose subject is the server,
+/// as in "the server has a certificate that expired: renew it".
 pub fn tls_explanation(reason: &str) -> &'static str {
     match reason {
         "not_tls" => {
@@ -76,13 +77,14 @@ fn certificate_reason(error: &CertificateError) -> &'static str {
         CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. } => {
             "name_mismatch"
         }
-        // If a new certificate authority has the same name as the old one, the signature is invalid.
+        // A bad signature is what results if a new certificate authority has the same name as the
+        // trusted one.
         CertificateError::UnknownIssuer | CertificateError::BadSignature => "unknown_ca",
         CertificateError::Revoked => "certificate_revoked",
         CertificateError::InvalidPurpose | CertificateError::InvalidPurposeContext { .. } => {
             "certificate_purpose"
         }
-        // The library shows the kind of these in their text alone.
+        // These errors can be told apart only by their message.
         CertificateError::Other(error) => match &*error.to_string() {
             "CaUsedAsEndEntity" => "certificate_is_authority",
             "UnsupportedCertVersion" => "certificate_version",
@@ -113,8 +115,11 @@ const fn alert_reason(alert: AlertDescription) -> &'static str {
     }
 }
 
-/// The [`tls_error_reason`] of the first TLS error among `error` and its causes; `None` if there is none. Also searches
-/// inside `io::Error`s and shared errors, which drivers use as wrappers. Follows at most 16 causes.
+/// Returns the [`tls_error_reason`] of the first TLS error among `error` and its causes, or `None`
+/// if there is none.
+///
+/// It also looks inside `io::Error` and `Arc`, which drivers use as wrappers. At most 16 causes are
+/// followed.
 pub fn tls_reason_in(error: &(dyn StdError + 'static)) -> Option<&'static str> {
     let mut next = Some(error);
     for _ in 0..MAX_CAUSES {
@@ -127,11 +132,12 @@ pub fn tls_reason_in(error: &(dyn StdError + 'static)) -> Option<&'static str> {
     None
 }
 
-/// The error inside an `io::Error` or an `Arc`, which their `source` skips.
+/// Returns the error inside an `io::Error` or an `Arc`. Their `source` methods skip that error.
 fn wrapped<'a>(error: &'a (dyn StdError + 'static)) -> Option<&'a (dyn StdError + 'static)> {
     if let Some(error) = error.downcast_ref::<io::Error>() {
         return Some(error.get_ref()?);
     }
+
     let shared = error.downcast_ref::<Arc<dyn StdError + Send + Sync>>()?;
     Some(&**shared)
 }

@@ -7,8 +7,10 @@ use arc_swap::ArcSwapOption;
 use super::{ClientTls, TlsError, TlsMaterial, fingerprint};
 use crate::secrets::SecretDir;
 
-/// The TLS configuration of one policy, rebuilt when its files change. Files that cannot be used (a half-written pair,
-/// a certificate without its key) cause an error, and the last good configuration stays in use.
+/// The TLS configuration of one policy, rebuilt when its files change.
+///
+/// If the files are unusable (a half-written pair, a certificate without its key), the reload fails
+/// and the last good configuration stays in use.
 #[derive(Debug)]
 pub struct ReloadingTls {
     tls: ClientTls,
@@ -18,7 +20,7 @@ pub struct ReloadingTls {
 }
 
 impl ReloadingTls {
-    /// Creates it without reading any file.
+    /// Creates the reloader. No file is read until the configuration is first needed.
     pub fn new(tls: ClientTls, secrets: SecretDir, policy: impl Into<String>) -> Self {
         Self {
             tls,
@@ -28,31 +30,35 @@ impl ReloadingTls {
         }
     }
 
-    /// The last good configuration. If there is none yet, tries to build it, so that it recovers without a reload.
+    /// Returns the last good configuration. If there is none yet, tries to build one, so that a
+    /// policy recovers from bad files without waiting for a reload.
     ///
     /// # Errors
-    /// If there has never been a good configuration: the error of this attempt.
+    /// Fails if there has never been a good configuration and the files are still unusable.
     pub fn current(&self) -> Result<Arc<TlsMaterial>, TlsError> {
         if let Some(good) = self.good.load_full() {
             return Ok(good);
         }
+
         let secrets = self.secrets.load(&self.policy)?;
         let made = Arc::new(TlsMaterial::build(&self.tls, &secrets)?);
         self.good.store(Some(Arc::clone(&made)));
         Ok(made)
     }
 
-    /// Reads the files again. Returns `true` if the configuration has changed. Call it when the directory changes.
-    /// Blocks on the file system for a few small files.
+    /// Rereads the files, and returns whether the configuration changed. Call it when the directory
+    /// changes. It blocks on the file system while it reads a few small files.
     ///
     /// # Errors
-    /// If the files cannot be used. [`ReloadingTls::current`] then still returns the old configuration.
+    /// Fails if the files are unusable. [`ReloadingTls::current`] then keeps returning the old
+    /// configuration.
     pub fn refresh(&self) -> Result<bool, TlsError> {
         let used = self.good.load_full();
         let secrets = self.secrets.load(&self.policy)?;
         if used.is_some_and(|used| used.fingerprint() == fingerprint(&self.tls, &secrets)) {
             return Ok(false);
         }
+
         self.good
             .store(Some(Arc::new(TlsMaterial::build(&self.tls, &secrets)?)));
         Ok(true)

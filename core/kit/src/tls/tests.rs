@@ -1,4 +1,4 @@
-//! Tests with real handshakes over a pipe. The certificates are generated.
+//! Tests that perform real handshakes over an in-memory pipe, with generated certificates.
 
 use std::fs;
 use std::path::Path;
@@ -28,6 +28,7 @@ fn authority(name: &str) -> Issuer {
     CertifiedIssuer::self_signed(params, KeyPair::generate().unwrap()).unwrap()
 }
 
+/// Issues a certificate for `name`. `customize` can change its parameters before it is signed.
 fn issue(issuer: &Issuer, name: &str, change: impl FnOnce(&mut CertificateParams)) -> Pair {
     let mut params = CertificateParams::new(vec![name.to_owned()]).unwrap();
     params.extended_key_usages = vec![
@@ -35,6 +36,7 @@ fn issue(issuer: &Issuer, name: &str, change: impl FnOnce(&mut CertificateParams
         ExtendedKeyUsagePurpose::ClientAuth,
     ];
     change(&mut params);
+
     let key = KeyPair::generate().unwrap();
     let certificate = params.signed_by(&key, issuer).unwrap();
     Pair {
@@ -47,10 +49,12 @@ fn pair(issuer: &Issuer, name: &str) -> Pair {
     issue(issuer, name, |_| {})
 }
 
-/// A server with this certificate. It requires a client certificate of `clients` if that is given.
+/// Builds a server that presents this certificate. If `client_ca` is set, the server requires a
+/// client certificate issued by it.
 fn server(pair: &Pair, clients: Option<&Issuer>) -> Arc<ServerConfig> {
     let chain = vec![CertificateDer::from_pem_slice(pair.certificate.as_bytes()).unwrap()];
     let key = PrivateKeyDer::from_pem_slice(pair.key.as_bytes()).unwrap();
+
     let builder = ServerConfig::builder_with_provider(provider())
         .with_safe_default_protocol_versions()
         .unwrap();
@@ -63,15 +67,19 @@ fn server(pair: &Pair, clients: Option<&Issuer>) -> Arc<ServerConfig> {
             builder.with_client_cert_verifier(verifier.build().unwrap())
         }
     };
+
     Arc::new(builder.with_single_cert(chain, key).unwrap())
 }
 
-/// Performs a handshake as a driver would, with the name `redis.example`, and exchanges a byte, because in TLS 1.3 the
-/// client learns only at its first read that the server refused its certificate.
+/// Performs a handshake with `redis.example` as a driver would, and returns the reason if it fails.
+/// It also reads one byte, because in TLS 1.3 the client learns only on its first read that the
+/// server rejected its certificate.
 async fn shake(client: Arc<ClientConfig>, server: Arc<ServerConfig>) -> Result<(), &'static str> {
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
+
     let (near, far) = tokio::io::duplex(64 * 1024);
     let name = ServerName::try_from("redis.example").unwrap();
+
     let serve = async {
         let mut stream = tokio_rustls::TlsAcceptor::from(server).accept(far).await?;
         stream.write_all(b"+").await?;
@@ -83,6 +91,7 @@ async fn shake(client: Arc<ClientConfig>, server: Arc<ServerConfig>) -> Result<(
             .await?;
         stream.read_u8().await.map(drop)
     };
+
     let (_, called) = tokio::join!(serve, call);
     called.map_err(|error| tls_reason_in(&error).unwrap_or("no TLS error"))
 }
@@ -112,6 +121,7 @@ async fn only_a_valid_certificate_of_our_authority_for_that_name_is_accepted() {
 
     let good = pair(&ca, "redis.example");
     assert_eq!(shake(client.clone(), server(&good, None)).await, Ok(()));
+
     let expired = issue(&ca, "redis.example", |params| {
         params.not_after = rcgen::date_time_ymd(2021, 1, 1);
     });
@@ -121,6 +131,7 @@ async fn only_a_valid_certificate_of_our_authority_for_that_name_is_accepted() {
     let purpose = issue(&ca, "redis.example", |params| {
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
     });
+
     for (pair, reason) in [
         (expired, "certificate_expired"),
         (future, "certificate_not_yet_valid"),
@@ -144,6 +155,7 @@ async fn the_server_name_of_a_policy_replaces_the_host_of_the_address() {
     let client = build(dir.path(), &OWN_CA.with_server_name("internal").unwrap())
         .unwrap()
         .config();
+
     assert_eq!(
         shake(client.clone(), server(&pair(&ca, "internal"), None)).await,
         Ok(())
@@ -156,6 +168,7 @@ async fn the_server_name_of_a_policy_replaces_the_host_of_the_address() {
         shake(client, server(&pair(&authority("x"), "internal"), None)).await,
         Err("unknown_ca")
     );
+
     assert_eq!(
         OWN_CA.with_server_name("a b").unwrap_err().category(),
         "server_name"
@@ -172,16 +185,19 @@ async fn a_client_certificate_is_presented_if_configured() {
         client_certificate: true,
         ..OWN_CA
     };
+
     write(dir.path(), SecretFile::Authorities, &ca.pem());
     let client = |tls: &ClientTls, pair: &Pair| {
         write(dir.path(), SecretFile::Certificate, &pair.certificate);
         write(dir.path(), SecretFile::Key, &pair.key);
         build(dir.path(), tls).unwrap().config()
     };
+
     let good = pair(&ca, "app");
     let expired = issue(&ca, "app", |params| {
         params.not_after = rcgen::date_time_ymd(2021, 1, 1);
     });
+
     assert_eq!(
         shake(client(&with_certificate, &good), mutual()).await,
         Ok(())
@@ -194,6 +210,7 @@ async fn a_client_certificate_is_presented_if_configured() {
         shake(client(&with_certificate, &expired), mutual()).await,
         Err("client_certificate_expired")
     );
+
     let foreign = pair(&authority("theirs"), "app");
     assert_eq!(
         shake(client(&with_certificate, &foreign), mutual()).await,
@@ -204,10 +221,12 @@ async fn a_client_certificate_is_presented_if_configured() {
 #[tokio::test]
 async fn a_server_without_tls_has_its_own_reason() {
     use tokio::io::AsyncWriteExt;
+
     let ca = authority("ours");
     let dir = tempfile::tempdir().unwrap();
     write(dir.path(), SecretFile::Authorities, &ca.pem());
     let client = build(dir.path(), &OWN_CA).unwrap().config();
+
     let (near, mut far) = tokio::io::duplex(1024);
     far.write_all(b"-ERR unknown command\r\n").await.unwrap();
     let name = ServerName::try_from("redis.example").unwrap();
@@ -215,6 +234,7 @@ async fn a_server_without_tls_has_its_own_reason() {
         .connect(name, near)
         .await
         .unwrap_err();
+
     assert_eq!(tls_reason_in(&error), Some("not_tls"));
     let shared: std::sync::Arc<dyn std::error::Error + Send + Sync> = std::sync::Arc::new(error);
     assert_eq!(tls_reason_in(&shared), Some("not_tls"));
@@ -228,7 +248,8 @@ fn io_error() -> std::io::Error {
 #[test]
 fn bad_files_are_named_with_the_problem() {
     let ca = authority("ours");
-    let (one, two) = (pair(&ca, "app"), pair(&ca, "app"));
+    let one = pair(&ca, "app");
+    let two = pair(&ca, "app");
     let tls = ClientTls {
         client_certificate: true,
         ..OWN_CA
@@ -246,32 +267,38 @@ fn bad_files_are_named_with_the_problem() {
                 .replace(&dir.path().display().to_string(), "DIR"),
         )
     };
+
     let (category, text) = message("", &one.certificate, &one.key);
     assert_eq!(
         (category, text.as_str()),
         ("secret_missing", "DIR/p/ca.crt is missing or empty")
     );
+
     let (category, text) = message("hello", &one.certificate, &one.key);
     assert_eq!(category, "certificate_malformed");
     assert!(
         text.starts_with("DIR/p/ca.crt holds no certificate"),
         "{text}"
     );
+
     let (category, text) = message(&ca.pem(), &one.certificate, &two.key);
     assert_eq!(category, "key_mismatch");
     assert!(
         text.starts_with("DIR/p/tls.crt and DIR/p/tls.key cannot be used together"),
         "{text}"
     );
+
     let (_, text) = message(&ca.pem(), &one.certificate, &one.certificate);
     assert!(
         text.starts_with("DIR/p/tls.key holds no private key"),
         "{text}"
     );
+
     let half = &one.certificate[..one.certificate.len() / 2];
     let (category, text) = message(&ca.pem(), half, &one.key);
     assert_eq!(category, "certificate_malformed");
     assert!(text.starts_with("DIR/p/tls.crt is not valid PEM"), "{text}");
+
     let (category, text) = message(
         "-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n",
         &one.certificate,
@@ -282,6 +309,8 @@ fn bad_files_are_named_with_the_problem() {
         text.starts_with("DIR/p/ca.crt holds a certificate that cannot be used as an authority"),
         "{text}"
     );
+
+    // An error about a bad key must not quote the key.
     let secret = &one.key[40..80];
     for key in [
         one.key[..one.key.len() - 20].to_owned(),
@@ -295,7 +324,8 @@ fn bad_files_are_named_with_the_problem() {
 
 #[tokio::test]
 async fn new_files_are_used_and_half_written_ones_are_not() {
-    let (old, new) = (authority("old"), authority("new"));
+    let old = authority("old");
+    let new = authority("new");
     let dir = tempfile::tempdir().unwrap();
     let tls = ClientTls {
         client_certificate: true,
@@ -306,7 +336,7 @@ async fn new_files_are_used_and_half_written_ones_are_not() {
     assert_eq!(
         error.category(),
         "secret_missing",
-        "never good yet: {error}"
+        "there is no good configuration yet: {error}"
     );
 
     let pairs = [pair(&old, "app"), pair(&new, "app")];
@@ -314,15 +344,18 @@ async fn new_files_are_used_and_half_written_ones_are_not() {
     write(dir.path(), SecretFile::Certificate, &pairs[0].certificate);
     write(dir.path(), SecretFile::Key, &pairs[0].key);
     let first = reloading.current().unwrap();
+
     assert!(!reloading.refresh().unwrap(), "nothing changed");
     write(dir.path(), SecretFile::Password, "new");
     assert!(
         !reloading.refresh().unwrap(),
-        "a password is no part of TLS"
+        "the password does not affect TLS"
     );
+
     let servers = [&old, &new].map(|ca| server(&pair(ca, "redis.example"), Some(ca)));
     assert_eq!(shake(first.config(), servers[0].clone()).await, Ok(()));
 
+    // Halfway through a rotation, the new certificate does not match the old key.
     write(dir.path(), SecretFile::Authorities, &new.pem());
     write(dir.path(), SecretFile::Certificate, &pairs[1].certificate);
     assert_eq!(reloading.refresh().unwrap_err().category(), "key_mismatch");
@@ -344,7 +377,7 @@ async fn new_files_are_used_and_half_written_ones_are_not() {
     assert_eq!(
         reloading.refresh().unwrap_err().category(),
         "secret_missing",
-        "never the system's instead"
+        "there is no fallback to the system's authorities"
     );
     assert_eq!(
         reloading.current().unwrap().fingerprint(),
@@ -352,13 +385,15 @@ async fn new_files_are_used_and_half_written_ones_are_not() {
     );
 }
 
-/// As in the images, which have no file but the program.
+/// This is the situation in Pawl's images, which contain only the binary.
 #[tokio::test]
 async fn a_system_without_authorities_trusts_those_of_the_web() {
     let dir = tempfile::tempdir().unwrap();
     build(dir.path(), &ClientTls::default()).unwrap();
+
     let store = roots_among(CertificateResult::default(), false).unwrap();
     assert!(store.len() > 50, "{}", store.len());
+
     let trusted = Vec::new();
     let client = configure(Roots { store, trusted }, None, None).unwrap();
     let private = self_signed(&["redis.example"], IsCa::NoCa);
@@ -366,11 +401,13 @@ async fn a_system_without_authorities_trusts_those_of_the_web() {
         shake(client, server(&private, None)).await,
         Err("unknown_ca")
     );
+
     let error = roots_among(CertificateResult::default(), true).unwrap_err();
     assert_eq!(error.category(), "no_system_authorities");
 }
 
-/// A certificate like those of `openssl req -x509`: its own authority, with a name.
+/// Generates a self-signed certificate with these subject alternative names, like
+/// `openssl req -x509`.
 fn self_signed(names: &[&str], is_ca: IsCa) -> Pair {
     let names: Vec<String> = names.iter().map(|name| (*name).to_owned()).collect();
     let mut params = CertificateParams::new(names).unwrap();
@@ -378,6 +415,7 @@ fn self_signed(names: &[&str], is_ca: IsCa) -> Pair {
     params
         .distinguished_name
         .push(DnType::CommonName, "redis.example");
+
     let key = KeyPair::generate().unwrap();
     Pair {
         certificate: params.self_signed(&key).unwrap().pem(),
@@ -395,18 +433,22 @@ async fn a_self_signed_certificate_that_is_trusted_itself_is_accepted() {
         let client = build(dir.path(), &OWN_CA).unwrap().config();
         assert_eq!(shake(client, server(&own, None)).await, Ok(()));
     }
+
+    // A different certificate with the same name is rejected.
     let own = self_signed(&["redis.example"], authority());
     write(dir.path(), SecretFile::Authorities, &own.certificate);
     let client = build(dir.path(), &OWN_CA).unwrap().config();
-    // Another one of the same name, and the right one under another name.
     let other = self_signed(&["redis.example"], authority());
     assert!(shake(client.clone(), server(&other, None)).await.is_err());
+
+    // The trusted certificate is rejected if it is for another name.
     let misnamed = self_signed(&["other.example"], authority());
     write(dir.path(), SecretFile::Authorities, &misnamed.certificate);
     let client = build(dir.path(), &OWN_CA).unwrap().config();
     let refused = shake(client, server(&misnamed, None)).await;
     assert_eq!(refused, Err("name_mismatch"));
-    // A name in the CN alone.
+
+    // A name that appears only in the CN is not enough.
     let unnamed = self_signed(&[], authority());
     write(dir.path(), SecretFile::Authorities, &unnamed.certificate);
     let client = build(dir.path(), &OWN_CA).unwrap().config();

@@ -1,4 +1,5 @@
-//! Checks a server's certificate, where the usual verification is not all that a policy asks for.
+//! Verifies a server's certificate for policies that set their own server name or certificate
+//! authorities.
 
 use std::sync::Arc;
 
@@ -10,17 +11,18 @@ use rustls::{DigitallySignedStruct, Error, SignatureScheme};
 
 use super::tls_error_reason;
 
-/// The usual, full verification, with two differences.
+/// Performs the standard, full verification, with two differences.
 ///
-/// * **A name** may stand in place of the one that the driver gives. Drivers take the name from the address, and a policy
-///   may say that the certificate behind that address carries another. The name that is sent in the handshake (SNI) stays
-///   the driver's.
-/// * **A self-signed certificate that is its own authority** is what `openssl req -x509` makes. The server may show it if
-///   exactly this certificate is among those that the policy trusts, as with libpq and `redis-cli`. The library refuses
-///   authorities as servers, also that one.
+/// * **The server name can be overridden.** Drivers take the name from the address, but a policy
+///   may state that the certificate at that address is issued for another name. The name that is
+///   sent in the handshake (SNI) is still the driver's.
+/// * **A self-signed CA certificate can be the server's certificate.** That is what
+///   `openssl req -x509` generates, and rustls rejects any CA certificate in that role. Like libpq
+///   and `redis-cli`, this verifier accepts it if the policy trusts exactly that certificate.
 #[derive(Debug)]
 pub(super) struct Verifier {
     pub(super) inner: Arc<WebPkiServerVerifier>,
+    /// The name to verify instead of the one that the driver passes.
     pub(super) name: Option<ServerName<'static>>,
     /// The certificates that the policy trusts.
     pub(super) trusted: Vec<CertificateDer<'static>>,
@@ -39,8 +41,10 @@ impl ServerCertVerifier for Verifier {
         let verified =
             self.inner
                 .verify_server_cert(end_entity, intermediates, name, ocsp_response, now);
+
         match verified {
-            // The library has looked at its dates before it says so, and at nothing else.
+            // When webpki returns this error, it has checked the validity period and nothing else,
+            // so the name must still be verified.
             Err(error)
                 if tls_error_reason(&error) == "certificate_is_authority"
                     && self.trusted.iter().any(|trusted| trusted == end_entity) =>

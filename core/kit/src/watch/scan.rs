@@ -1,4 +1,4 @@
-//! Fingerprints of a directory: the names, sizes and times of its entries.
+//! Scans a directory, and fingerprints the names, sizes and timestamps of its entries.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -7,15 +7,16 @@ use std::path::{Path, PathBuf};
 
 use crate::secrets::Fingerprint;
 
-/// The largest number of entries that are read per directory.
+/// The maximum number of entries that are read from each directory.
 const MAX_ENTRIES: usize = 4096;
 
-/// Device, inode, size, and the times of the last change of content and inode. Every change of a file changes at least
-/// one of them, unless it happens within the same tick of the kernel's clock.
+/// A file's device, inode, size, mtime and ctime, or `None` if they cannot be read. Every change to
+/// a file alters at least one of them, unless it happens within the same tick of the kernel's
+/// clock.
 type Metadata = Option<(u64, u64, u64, (i64, i64), (i64, i64))>;
 
-/// A value that changes when the directory, its files, its immediate subdirectories or their files change. Links are
-/// followed.
+/// Returns a fingerprint that changes when the directory, its files, its immediate subdirectories
+/// or their files change. Symlinks are followed.
 pub(super) fn fingerprint(dir: &Path) -> Fingerprint {
     let mut found = vec![(dir.to_owned(), metadata(dir))];
     for entry in entries(dir) {
@@ -30,12 +31,15 @@ pub(super) fn fingerprint(dir: &Path) -> Fingerprint {
             (path, metadata)
         }));
     }
+
     Fingerprint::of(&found)
 }
 
-/// The directories to watch: `dir`, its parent (where the creation and deletion of `dir` itself show), and its
-/// immediate subdirectories. Hidden ones are left out: the kubelet never changes a directory like
-/// `..2026_01_01_00_00_00.123` after it has created it.
+/// Returns the directories to watch: `dir`, its immediate subdirectories, and its parent, where the
+/// creation and deletion of `dir` itself are visible.
+///
+/// Hidden subdirectories are skipped, because the kubelet never changes a directory such as
+/// `..2026_01_01_00_00_00.123` after creating it.
 pub(super) fn directories(dir: &Path) -> BTreeSet<PathBuf> {
     let visible = |path: &PathBuf| {
         path.file_name()
@@ -43,6 +47,7 @@ pub(super) fn directories(dir: &Path) -> BTreeSet<PathBuf> {
             && path.is_dir()
     };
     let around = [dir.parent().map(Path::to_owned), Some(dir.to_owned())];
+
     around
         .into_iter()
         .flatten()
@@ -51,11 +56,12 @@ pub(super) fn directories(dir: &Path) -> BTreeSet<PathBuf> {
         .collect()
 }
 
-/// The entries of a directory, sorted; none if it cannot be read.
+/// Returns the sorted entries of a directory, or an empty list if it cannot be read.
 fn entries(dir: &Path) -> Vec<PathBuf> {
     let Ok(entries) = fs::read_dir(dir) else {
         return Vec::new();
     };
+
     let mut paths: Vec<_> = entries
         .flatten()
         .take(MAX_ENTRIES)
@@ -67,12 +73,7 @@ fn entries(dir: &Path) -> Vec<PathBuf> {
 
 fn metadata(path: &Path) -> Metadata {
     let data = fs::metadata(path).ok()?;
-    let written = (data.mtime(), data.mtime_nsec());
-    Some((
-        data.dev(),
-        data.ino(),
-        data.size(),
-        written,
-        (data.ctime(), data.ctime_nsec()),
-    ))
+    let mtime = (data.mtime(), data.mtime_nsec());
+    let ctime = (data.ctime(), data.ctime_nsec());
+    Some((data.dev(), data.ino(), data.size(), mtime, ctime))
 }

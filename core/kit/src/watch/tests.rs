@@ -1,4 +1,5 @@
-//! Tests of the ways in which files change in practice, on a real file system, with inotify and with polling alone.
+//! Tests of the ways in which files change in practice. They run on a real file system, both with
+//! inotify and with polling alone.
 
 use std::fs;
 use std::os::unix::fs::symlink;
@@ -7,8 +8,8 @@ use tempfile::TempDir;
 
 use super::*;
 
-/// Long enough for a busy machine, but far shorter than the poll interval of [`BY_HINT`], so that the poll cannot be
-/// what finds a change.
+/// Long enough for a busy machine, but far shorter than the poll interval of [`INOTIFY_TIMING`], so
+/// that a test of inotify cannot pass by polling.
 const SOON: Duration = Duration::from_secs(10);
 
 const BY_HINT: Timing = Timing {
@@ -23,7 +24,7 @@ const BY_POLLING: Timing = Timing {
     ..BY_HINT
 };
 
-/// A watched directory inside a temporary one, like `/etc/pawl/policies`.
+/// A watched directory, standing in for `/etc/pawl/policies`, inside a temporary directory.
 struct Scene {
     root: TempDir,
     watch: Watch,
@@ -34,12 +35,14 @@ impl Scene {
         let root = tempfile::tempdir().unwrap();
         let dir = root.path().join("policies");
         prepare(&dir);
+
         let mut watch = Watch::with_timing(&dir, if hints { BY_HINT } else { BY_POLLING });
         assert!(watch.watcher.is_some());
         if !hints {
             watch.watcher = None;
             watch.next_poll = Instant::now();
         }
+
         Self { root, watch }
     }
 
@@ -60,7 +63,7 @@ impl Scene {
     }
 }
 
-/// Makes a change with and without inotify, and expects a report of it.
+/// Asserts that `change` is reported, both with and without inotify.
 async fn is_seen(what: &str, prepare: impl Fn(&Path), change: impl Fn(&Path)) {
     for hints in [true, false] {
         let mut scene = Scene::new(&prepare, hints);
@@ -68,8 +71,12 @@ async fn is_seen(what: &str, prepare: impl Fn(&Path), change: impl Fn(&Path)) {
             !scene.is_reported_within(Duration::from_millis(100)).await,
             "{what}: reported before it happened"
         );
+
         change(&scene.dir());
-        assert!(scene.is_reported().await, "{what}: not seen, hints {hints}");
+        assert!(
+            scene.is_reported().await,
+            "{what}: not reported, hints {hints}"
+        );
     }
 }
 
@@ -78,13 +85,15 @@ fn plain(dir: &Path) {
     fs::write(dir.join("a.yaml"), "one").unwrap();
 }
 
-/// Does the same as the kubelet's atomic writer (`pkg/volume/util/atomic_writer.go`): creates a new directory and a new
-/// link beside the old one, renames the link over the old one, and deletes the old directory.
+/// Mimics the kubelet's atomic writer (`pkg/volume/util/atomic_writer.go`): creates a new directory
+/// and a new symlink next to the old ones, renames the new link over the old link, and deletes the
+/// old directory.
 fn kubelet_write(dir: &Path, stamp: &str, content: &str) {
     let new = dir.join(format!("..2026_01_01_00_00_{stamp}"));
     let old = fs::read_link(dir.join("..data")).ok();
     fs::create_dir(&new).unwrap();
     fs::write(new.join("a.yaml"), content).unwrap();
+
     symlink(new.file_name().unwrap(), dir.join("..data_tmp")).unwrap();
     fs::rename(dir.join("..data_tmp"), dir.join("..data")).unwrap();
     if !dir.join("a.yaml").is_symlink() {
@@ -171,24 +180,28 @@ async fn a_directory_that_is_deleted_and_created_again_stays_watched() {
                 scene.is_reported().await,
                 "removed, round {round}, hints {hints}"
             );
+
             plain(&scene.dir());
             assert!(
                 scene.is_reported().await,
-                "made again, round {round}, hints {hints}"
+                "recreated, round {round}, hints {hints}"
             );
+
             fs::write(scene.dir().join("a.yaml"), "two").unwrap();
             assert!(
                 scene.is_reported().await,
                 "edited, round {round}, hints {hints}"
             );
-            // Here the directory is deleted and created again within one quiet time, perhaps with the same inode
-            // number.
+
+            // Delete and recreate the directory within one debounce period. It may get the same
+            // inode number.
             fs::remove_dir_all(scene.dir()).unwrap();
             plain(&scene.dir());
             assert!(
                 scene.is_reported().await,
                 "replaced, round {round}, hints {hints}"
             );
+
             fs::write(scene.dir().join("a.yaml"), "three").unwrap();
             assert!(
                 scene.is_reported().await,
@@ -217,8 +230,12 @@ async fn a_later_subdirectory_is_watched_too() {
     let mut scene = Scene::new(plain, true);
     fs::create_dir(scene.dir().join("orders")).unwrap();
     assert!(scene.is_reported().await);
+
     fs::write(scene.dir().join("orders/password"), "x").unwrap();
-    assert!(scene.is_reported().await, "a file in it");
+    assert!(
+        scene.is_reported().await,
+        "a file in the new subdirectory is reported"
+    );
 }
 
 #[tokio::test]
@@ -232,8 +249,9 @@ async fn reading_and_changes_beside_the_directory_are_ignored() {
 #[tokio::test]
 async fn a_burst_is_reported_once_and_an_endless_one_in_time() {
     let mut scene = Scene::new(plain, true);
-    // Longer than the steps below may be apart on a busy machine.
+    // The debounce must be longer than any gap between the writes below on a busy machine.
     scene.watch.timing.quiet = Duration::from_millis(400);
+
     for n in 0..20 {
         fs::write(scene.dir().join(format!("{n}.yaml")), "x").unwrap();
     }
@@ -243,6 +261,7 @@ async fn a_burst_is_reported_once_and_an_endless_one_in_time() {
         "reported once"
     );
 
+    // Changes that never stop are reported after the maximum delay.
     let file = scene.dir().join("a.yaml");
     let busy = async {
         loop {
@@ -267,7 +286,8 @@ async fn a_change_that_a_dropped_call_has_seen_is_reported_by_the_next() {
     let mut scene = Scene::new(plain, true);
     fs::write(scene.dir().join("a.yaml"), "two").unwrap();
     for _ in 0..20 {
-        // Shorter than the quiet time, so each call sees at most the hint.
+        // The timeout is shorter than the debounce, so the call that receives the hint is dropped
+        // before it can report the change.
         if scene.is_reported_within(Duration::from_millis(20)).await {
             return;
         }
