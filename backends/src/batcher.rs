@@ -1,6 +1,8 @@
-//! Requests of the same kind that are made in one turn of the event loop, joined into one call to the server.
+//! Batches requests of the same kind that are submitted at about the same time into a single call
+//! to the server.
 //!
-//! The slots renew holds of similar ttls at the same instants, so a sidecar with thousands of holds makes a few calls a second.
+//! Slots renew holds with similar ttls at the same instants, so a sidecar with thousands of holds
+//! makes only a few calls per second.
 
 use std::{mem, sync::Arc};
 
@@ -12,28 +14,31 @@ use parking_lot::Mutex;
 use pawl_lock::BackendError;
 use tokio::{sync::Semaphore, task::yield_now};
 
-/// Joins requests `Q` into calls that answer each of them with an `A`.
-pub(super) struct Batcher<Q, A> {
+/// Combines requests into batches, and hands each caller the response to its own request.
+pub(super) struct Batcher<Req, Resp> {
     max: usize,
-    /// Limits the calls that are under way. Requests that arrive meanwhile are sent together.
+    /// If set, only one call is in flight at a time. Requests that arrive during a call are
+    /// batched.
     turns: Option<Arc<Semaphore>>,
-    open: Mutex<Option<Group<Q, A>>>,
+    /// The latest batch. New requests join it until it is full or has been sent.
+    open: Mutex<Option<Group<Req, Resp>>>,
 }
 
 /// Requests that are sent together.
-struct Group<Q, A> {
-    requests: Requests<Q>,
-    /// Does not keep the call alive after all of its requests were cancelled, because it may have the turn.
-    answers: WeakShared<BoxFuture<'static, Answers<A>>>,
+struct Group<Req, Resp> {
+    requests: Requests<Req>,
+    /// A weak reference, so that the call is dropped when all its requests are cancelled. Otherwise
+    /// it could keep the call permit forever.
+    answers: WeakShared<BoxFuture<'static, Answers<Resp>>>,
 }
 
-/// The requests of a group until it is sent. After that it is empty.
-type Requests<Q> = Arc<Mutex<Vec<Q>>>;
-/// The answers in the order of the requests. Each is taken once.
-type Answers<A> = Arc<Mutex<Vec<Option<A>>>>;
+/// The requests of a batch. Sending the batch leaves the vector empty.
+type Requests<Req> = Arc<Mutex<Vec<Req>>>;
+/// The responses, in request order. Each caller takes its own.
+type Answers<Resp> = Arc<Mutex<Vec<Option<Resp>>>>;
 
-impl<Q: Send + 'static, A: Send + 'static> Batcher<Q, A> {
-    /// Joins at most `max` requests.
+impl<Req: Send + 'static, Resp: Send + 'static> Batcher<Req, Resp> {
+    /// Creates a batcher whose calls may run concurrently.
     pub(super) const fn new(max: usize) -> Self {
         Self {
             max,
@@ -42,7 +47,8 @@ impl<Q: Send + 'static, A: Send + 'static> Batcher<Q, A> {
         }
     }
 
-    /// Joins at most `max` requests, and makes one call after another. If none is under way, a request is sent at once.
+    /// Creates a batcher that makes one call at a time. If no call is in flight, a request is sent
+    /// immediately.
     pub(super) fn in_turns(max: usize) -> Self {
         Self {
             turns: Some(Arc::new(Semaphore::new(1))),
@@ -50,32 +56,36 @@ impl<Q: Send + 'static, A: Send + 'static> Batcher<Q, A> {
         }
     }
 
-    /// Adds a request to the next call, and waits for its answer. The first request of a call decides how it is sent: `send` must
-    /// return one answer for each request. Returns `None` if it returned fewer.
+    /// Adds a request to the next batch and waits for its response.
     ///
-    /// Cancel safety: the call is made as long as one of its requests is waited for.
+    /// A batch is sent with the `send` function of its first request, which must return one
+    /// response per request. If it returns too few, the remaining requests get `None`.
+    ///
+    /// Cancel safety: the call proceeds as long as at least one of its callers is still waiting.
     pub(super) async fn submit<F>(
         &self,
-        request: Q,
-        send: impl FnOnce(Vec<Q>) -> F + Send + 'static,
-    ) -> Option<A>
+        request: Req,
+        send: impl FnOnce(Vec<Req>) -> F + Send + 'static,
+    ) -> Option<Resp>
     where
-        F: Future<Output = Vec<A>> + Send,
+        F: Future<Output = Vec<Resp>> + Send,
     {
         let (place, answers) = self.join(request, send);
+
         let answers = answers.await;
         let mut answers = answers.lock();
         answers.get_mut(place).and_then(Option::take)
     }
 
-    /// Returns the place of the request among those of its call, and the answers to them all.
+    /// Adds a request to the open batch, or starts a new batch. Returns the request's index in the
+    /// batch, and a future for all of the batch's responses.
     fn join<F>(
         &self,
-        request: Q,
-        send: impl FnOnce(Vec<Q>) -> F + Send + 'static,
-    ) -> (usize, Shared<BoxFuture<'static, Answers<A>>>)
+        request: Req,
+        send: impl FnOnce(Vec<Req>) -> F + Send + 'static,
+    ) -> (usize, Shared<BoxFuture<'static, Answers<Resp>>>)
     where
-        F: Future<Output = Vec<A>> + Send,
+        F: Future<Output = Vec<Resp>> + Send,
     {
         let mut open = self.open.lock();
         if let Some(group) = &*open {
@@ -87,46 +97,55 @@ impl<Q: Send + 'static, A: Send + 'static> Batcher<Q, A> {
                 return (requests.len() - 1, answers);
             }
         }
-        let requests: Requests<Q> = Arc::new(Mutex::new(vec![request]));
+
+        let requests: Requests<Req> = Arc::new(Mutex::new(vec![request]));
         let joined = Arc::clone(&requests);
         let turns = self.turns.clone();
+
         let answers = async move {
             let free = turns.as_ref().and_then(|turns| turns.try_acquire().ok());
             let (_turn, requests) = match (free, &turns) {
-                // A single caller does not wait for a turn of the event loop.
+                // Send immediately, so that a lone caller does not pay for a yield.
                 (Some(turn), _) => (Some(turn), mem::take(&mut *joined.lock())),
                 (None, Some(turns)) => {
                     (turns.acquire().await.ok(), all_of_this_turn(&joined).await)
                 }
                 (None, None) => (None, all_of_this_turn(&joined).await),
             };
+
             let answers = send(requests).await;
             Arc::new(Mutex::new(answers.into_iter().map(Some).collect()))
         };
+
         let answers = answers.boxed().shared();
-        // It has not been polled, so it is there.
+        // `downgrade` fails only for a completed future, and this one has not been polled yet.
         *open = answers
             .downgrade()
             .map(|answers| Group { requests, answers });
+
         (0, answers)
     }
 }
 
-/// Lets the other tasks run until none of them adds a request, and takes the requests.
-async fn all_of_this_turn<Q>(requests: &Mutex<Vec<Q>>) -> Vec<Q> {
+/// Yields to other tasks until they stop adding requests, and then takes the requests.
+async fn all_of_this_turn<Req>(requests: &Mutex<Vec<Req>>) -> Vec<Req> {
     let mut before = 0;
     loop {
         let count = requests.lock().len();
         if count == before {
             return mem::take(&mut *requests.lock());
         }
+
         before = count;
         yield_now().await;
     }
 }
 
-/// The same error for each of several requests. The first one has its cause.
-pub(super) fn for_each<A>(error: BackendError, requests: usize) -> Vec<Result<A, BackendError>> {
+/// Repeats the error of a failed call for each request in its batch.
+pub(super) fn for_each<Resp>(
+    error: BackendError,
+    requests: usize,
+) -> Vec<Result<Resp, BackendError>> {
     std::iter::repeat_n(error, requests).map(Err).collect()
 }
 
@@ -140,7 +159,7 @@ mod tests {
 
     use super::*;
 
-    /// Answers each number with itself and the size of its group.
+    /// Responds to each number with the number itself and the size of its batch.
     async fn echo(numbers: Vec<u32>) -> Vec<(u32, usize)> {
         sleep(Duration::from_millis(5)).await;
         let size = numbers.len();
@@ -156,6 +175,7 @@ mod tests {
                 assert_eq!(answer, Some((number, if number < 200 { 100 } else { 50 })));
             }
         }
+
         assert_eq!(joint.submit(7, echo).await, Some((7, 1)));
     }
 
@@ -164,6 +184,7 @@ mod tests {
         let joint = Batcher::new(100);
         let first = timeout(Duration::from_millis(1), joint.submit(1, echo));
         let (first, second) = tokio::join!(first, joint.submit(2, echo));
+
         assert!(first.is_err());
         assert_eq!(second, Some((2, 2)));
     }
@@ -175,6 +196,7 @@ mod tests {
             sleep(Duration::from_millis(1)).await;
             joint.submit(number, echo).await
         };
+
         let answers = tokio::join!(joint.submit(1, echo), late(2), late(3));
         assert_eq!(answers, (Some((1, 1)), Some((2, 2)), Some((3, 2))));
     }
@@ -185,6 +207,7 @@ mod tests {
         let stuck = |_| std::future::pending::<Vec<(u32, usize)>>();
         let first = timeout(Duration::from_millis(1), joint.submit(1, stuck));
         assert!(first.await.is_err());
+
         let second = timeout(Duration::from_secs(5), joint.submit(2, echo));
         assert_eq!(second.await, Ok(Some((2, 1))));
     }

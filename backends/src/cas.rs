@@ -1,15 +1,19 @@
-//! One lock algorithm for every server that writes a value only if its version still stands: etcd, ZooKeeper, Kubernetes, a
-//! bucket, and the memory of this process.
+//! The lock algorithm for all servers that support compare-and-swap: etcd, ZooKeeper, Kubernetes, a
+//! bucket, and this process's memory.
 //!
-//! The decisions are in [`pawl_lock::record`]. This module has the loop around them: take the record from the [cache], or
-//! read it, decide, and write it if nothing has changed. A [`Store`] is what differs from server to server.
+//! The lock logic itself is in [`pawl_lock::record`]. This module provides the loop around it: take
+//! the record from the [cache] or read it, decide on an update, and write the update if the record
+//! is unchanged. Everything that is specific to a server is behind [`Store`].
 //!
 //! # Rules
-//! * A write may be decided on a record of any age, because it compares the version. An answer without a write is given only on a
-//!   record that was read in this call. Otherwise a free key would be refused.
-//! * The time of a call counts from before it was sent: the owner from then, others from when they see the record.
-//! * A hold is renewed by the [heartbeat](pawl_lock::record::heartbeat) of this process from its second third on. One that nobody renews any
-//!   more is released here, because the heartbeat would extend it for as long as the process lives.
+//! * A write may be based on a record of any age, because it compares the version. A response that
+//!   involves no write must be based on a record that was read during the same call. Otherwise a
+//!   stale record could make a free key look busy.
+//! * The owner of a claim counts its lifetime from before the write was sent. Other processes count
+//!   from when they first see the claim.
+//! * From its first renewal on, a hold is extended by this process's
+//!   [heartbeat](pawl_lock::record::heartbeat). If its slot stops renewing it, this module releases
+//!   it, because the heartbeat would otherwise extend it for as long as the process lives.
 
 use std::{
     collections::HashMap,
@@ -53,35 +57,45 @@ pub(super) mod store;
 mod sweep;
 pub(super) mod watches;
 
-/// The reason of the error for a record without room, which has a code of its own in the API.
+/// The error reason for a lock record that has reached its capacity. The API reports it with a
+/// problem code of its own.
 pub const RECORD_FULL: &str = "record_full";
-/// How often one call is decided anew while others write the same record.
+/// The maximum number of iterations of a compare-and-swap loop, which bounds a call under
+/// contention.
 const MAX_TRIES: u32 = 40;
-/// How often one call asks for heartbeats. Each round answers all questions of a decision.
+/// How many of those iterations may be spent on querying heartbeats. Each round resolves all
+/// queries of one decision.
 const MAX_LOOKS: u32 = 20;
-/// The bounds of the pause before the next try.
-const PAUSE: (Duration, Duration) = (Duration::from_millis(1), Duration::from_millis(50));
-/// How often holds are looked for that nobody renews any more.
+/// The initial upper bound of the random delay after a write conflict. It doubles with each try.
+const INITIAL_CONFLICT_BACKOFF: Duration = Duration::from_millis(1);
+/// The cap on that bound.
+const MAX_CONFLICT_BACKOFF: Duration = Duration::from_millis(50);
+/// How often to check for holds that are no longer being renewed.
 const TIDY: Duration = Duration::from_millis(500);
-/// The limit for the release of such a hold.
+/// The timeout for releasing such a hold.
 const TIDY_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// A backend on a store of records.
+/// A [`Backend`] that keeps its locks in a compare-and-swap [`Store`].
 pub struct CasBackend<S> {
     store: S,
     cache: Cache,
-    /// See [`Store::MAX_CALLS`].
+    /// Enforces [`Store::MAX_CALLS`].
     calls: Semaphore,
-    /// One beat at a time for each ttl, which all renewals share that wait for it.
+    /// One mutex per ttl, which serializes its beats. Renewals that wait for the mutex share the
+    /// beat that is in flight.
     beating: Mutex<HashMap<Duration, Arc<tokio::sync::Mutex<()>>>>,
-    /// When the next sweep is due; locked during one. It outlasts [`Backend::disconnect`], or a sidecar that rarely locks would never sweep.
+    /// When the next sweep is due. The mutex is held during a sweep. The time survives
+    /// [`Backend::disconnect`], because otherwise a sidecar that rarely takes a lock would never
+    /// sweep.
     next_sweep: tokio::sync::Mutex<Option<tokio::time::Instant>>,
+    /// Starts the next sweep ahead of time.
     sweep_now: Notify,
+    /// Triggers `sweep_now` on the first call of [`Backend::mark`].
     first_mark: Once,
 }
 
 impl<S: Store> CasBackend<S> {
-    /// A backend that has done nothing yet.
+    /// Creates a backend without contacting the store.
     pub(super) fn new(store: S, clock: Clock) -> Self {
         Self {
             store,
@@ -98,7 +112,8 @@ impl<S: Store> CasBackend<S> {
         self.cache.clock.now()
     }
 
-    /// Waits until fewer than [`Store::MAX_CALLS`] calls are under way. If that is so, it does not yield to other tasks.
+    /// Waits until fewer than [`Store::MAX_CALLS`] calls are in flight. If a permit is available,
+    /// this does not yield to other tasks.
     async fn turn(&self) -> Option<SemaphorePermit<'_>> {
         match self.calls.try_acquire() {
             Ok(turn) => Some(turn),
@@ -106,11 +121,13 @@ impl<S: Store> CasBackend<S> {
         }
     }
 
+    /// Returns the delay before the next try: an exponential backoff with full jitter.
     fn pause(&self, tries: u32) -> Duration {
-        let (first, last) = PAUSE;
-        let most = first.saturating_mul(1 << tries.min(10)).min(last);
-        let part = u32::try_from((self.cache.random)() % 100);
-        most * part.unwrap_or(0) / 100
+        let bound = INITIAL_CONFLICT_BACKOFF
+            .saturating_mul(1 << tries.min(10))
+            .min(MAX_CONFLICT_BACKOFF);
+        let percent = u32::try_from((self.cache.random)() % 100);
+        bound * percent.unwrap_or(0) / 100
     }
 
     fn moment(&self, floor: u64) -> Moment {
@@ -122,9 +139,10 @@ impl<S: Store> CasBackend<S> {
         }
     }
 
-    /// Changes a record as `act` drafts it. Returns what `act` returned, and the record's revision afterwards.
+    /// Applies `apply` to a key's record in a compare-and-swap loop. Returns the result of `apply`,
+    /// and the record's revision afterwards.
     ///
-    /// `act` may run more than once, each time on another record.
+    /// `apply` may run several times, each time on the latest known record.
     async fn change<T>(
         &self,
         key: &Key,
@@ -132,12 +150,16 @@ impl<S: Store> CasBackend<S> {
     ) -> Result<(T, u64), BackendError> {
         let name = RecordName::Lock(key.clone());
         let _turn = self.turn().await;
-        // A record that is not known usually does not exist. The write finds out.
+
+        // A record that is not cached usually does not exist. If it does, the write conflicts.
         let mut known = self.cache.latest(key);
-        let (mut is_fresh, mut looks) = (false, 0);
+        let mut is_fresh = false;
+        let mut heartbeat_rounds = 0;
         if S::READS_FIRST && known.is_none() {
-            (known, is_fresh) = (self.read(key, &name).await?, true);
+            known = self.read(key, &name).await?;
+            is_fresh = true;
         }
+
         for tries in 0..MAX_TRIES {
             let floor = self.store.floor().await?;
             let moment = self.moment(floor);
@@ -146,16 +168,21 @@ impl<S: Store> CasBackend<S> {
                 let message = format!("the lock {key} cannot be written: {why}");
                 BackendError::not_applied(ErrorCategory::Full, message).with_reason(RECORD_FULL)
             })?;
+
             match decided {
-                Decided::Needs(_) if looks == MAX_LOOKS => break,
+                Decided::Needs(_) if heartbeat_rounds == MAX_LOOKS => break,
                 Decided::Needs(needs) => {
-                    looks += 1;
+                    heartbeat_rounds += 1;
                     try_join_all(needs.into_iter().map(|need| self.find_out(need))).await?;
                 }
                 Decided::Answer(answer) if is_fresh => {
                     return Ok((answer, known.map_or(0, |known| known.record.revision)));
                 }
-                Decided::Answer(_) => (known, is_fresh) = (self.read(key, &name).await?, true),
+                // A response without a write must not rely on a cached record.
+                Decided::Answer(_) => {
+                    known = self.read(key, &name).await?;
+                    is_fresh = true;
+                }
                 Decided::Write {
                     answer,
                     record,
@@ -169,7 +196,8 @@ impl<S: Store> CasBackend<S> {
                         is_grant,
                         lock: Some(&record),
                     };
-                    // From now on the write may take effect, whatever is answered.
+
+                    // From here on the write may take effect, whatever the response is.
                     self.cache.invalidate(key);
                     match self.store.write(put).await? {
                         WriteResult::Done(version) => {
@@ -182,7 +210,8 @@ impl<S: Store> CasBackend<S> {
                             known = self.note(key, current, moment.now)?;
                         }
                         WriteResult::Found(_) | WriteResult::Changed => {
-                            // Others write during the pause, so the answered record would cause another conflict.
+                            // Other processes write during the backoff, so a record from before it
+                            // would only cause another conflict.
                             sleep(self.pause(tries)).await;
                             known = self.read(key, &name).await?;
                         }
@@ -191,14 +220,15 @@ impl<S: Store> CasBackend<S> {
                 }
             }
         }
+
         let message = format!("too many sidecars write the lock {key} at once");
-        Err(BackendError::new(
+        Err(BackendError::not_applied(
             ErrorCategory::Unavailable,
-            CallOutcome::NotApplied,
             message,
         ))
     }
 
+    /// Reads a key's record from the store and caches it.
     async fn read(&self, key: &Key, name: &RecordName) -> Result<Option<Snapshot>, BackendError> {
         let asked = self.now();
         let read = self.store.read(name).await;
@@ -206,7 +236,7 @@ impl<S: Store> CasBackend<S> {
         self.note(key, read, asked)
     }
 
-    /// Notes the record that the server answered to a request that was sent at `asked`.
+    /// Parses and caches the record that the server returned for a request sent at `sent_at`.
     fn note(
         &self,
         key: &Key,
@@ -216,15 +246,16 @@ impl<S: Store> CasBackend<S> {
         let age = stored.as_ref().map_or(Duration::ZERO, |stored| stored.age);
         let known = stored
             .map(|stored| Snapshot::parse(key, &stored))
-            .transpose();
-        let known =
-            known.map_err(|why| unreadable(&self.store, &RecordName::Lock(key.clone()), &why))?;
+            .transpose()
+            .map_err(|why| unreadable(&self.store, &RecordName::Lock(key.clone()), &why))?;
+
         let at = self.now().saturating_sub(age);
         self.cache.saw(key, known.clone(), at, asked);
         Ok(known)
     }
 
-    /// Reads or stops the heartbeat of another process, and replaces it if it is missing.
+    /// Reads or stops another process's heartbeat, and writes a placeholder if its record is
+    /// missing.
     async fn find_out(&self, need: HeartbeatQuery) -> Result<(), BackendError> {
         let HeartbeatQuery { id, ttl, must_stop } = need;
         let name = RecordName::Heartbeat(id);
@@ -245,7 +276,7 @@ impl<S: Store> CasBackend<S> {
         }
 
         let Some(current) = current else {
-            // The decision is made again, and asks again.
+            // The caller decides again, which repeats the query.
             return Ok(());
         };
         self.cache
@@ -253,7 +284,8 @@ impl<S: Store> CasBackend<S> {
             .map_err(|why| unreadable(&self.store, &name, &why))
     }
 
-    /// Tries to write the heartbeat of another process. Returns what the server has afterwards.
+    /// Tries to write another process's heartbeat. Returns the record that the server has
+    /// afterwards.
     async fn overwrite_heartbeat(
         &self,
         write: heartbeat::HeartbeatWrite,
@@ -269,6 +301,7 @@ impl<S: Store> CasBackend<S> {
         }
     }
 
+    /// Records the result of an acquire in the cache, and adds the session number to a grant.
     fn acquired(
         &self,
         request: &AcquireRequest,
@@ -287,6 +320,7 @@ impl<S: Store> CasBackend<S> {
         }
     }
 
+    /// Removes an attempt's claim from the record, and hands the key over if that frees it.
     async fn remove(&self, key: &Key, hold: HoldId) -> Result<(), BackendError> {
         let removed = self.change(key, |draft| {
             draft.abandon(hold);
@@ -297,13 +331,16 @@ impl<S: Store> CasBackend<S> {
         Ok(())
     }
 
-    /// Forgets the claims that get no calls any more, and releases those that a heartbeat may extend.
+    /// Periodically forgets the claims that no longer get calls, and releases those among them that
+    /// a heartbeat may still extend. Never returns.
     async fn keep_tidy(&self) {
         loop {
             sleep(TIDY).await;
+            // Drop the mutexes that no renewal is using.
             self.beating
                 .lock()
                 .retain(|_, gate| Arc::strong_count(gate) > 1);
+
             for (key, hold, may_have_heartbeat) in self.cache.overdue() {
                 if !may_have_heartbeat {
                     self.cache.leaves(&key, hold);
@@ -311,7 +348,7 @@ impl<S: Store> CasBackend<S> {
                 }
                 let removed = timeout(TIDY_TIMEOUT, self.remove(&key, hold)).await;
                 if let Ok(Err(error)) = removed {
-                    tracing::debug!(%error, %key, "a hold cannot be released yet");
+                    tracing::debug!(%error, %key, "failed to release an overdue hold; will retry");
                 }
             }
         }
@@ -328,6 +365,7 @@ impl<S: Store> Backend for CasBackend<S> {
         self.store.admit().await?;
         self.store.note_ttl(request.ttl.as_duration());
         self.cache.asks(request);
+
         let changed = self.change(&request.key, |draft| draft.acquire(request));
         let (acquired, revision) = changed.await?;
         Ok(self.acquired(request, acquired, revision))
@@ -338,12 +376,13 @@ impl<S: Store> Backend for CasBackend<S> {
     }
 
     async fn release(&self, request: &ReleaseRequest) -> Result<ReleaseResponse, BackendError> {
-        // Before the write, so that the missing hold is not taken for a loss.
+        // Mark the hold before the write, so that its disappearance is not reported as a loss.
         self.cache.releases(&request.key, request.hold);
         if let Some(next) = &request.next {
             self.store.admit().await?;
             self.cache.asks(next);
         }
+
         let mut was_owner = false;
         let changed = self.change(&request.key, |draft| {
             was_owner = if request.remaining_min_hold.is_zero() {
@@ -358,8 +397,9 @@ impl<S: Store> Backend for CasBackend<S> {
             }
             Ok(next)
         });
+
         let (next, revision) = match changed.await {
-            // A record without room for the next attempt can still be released.
+            // If the record has no room for the next attempt, release the hold on its own.
             Err(error)
                 if error.category() == ErrorCategory::Full
                     && request.remaining_min_hold.is_zero() =>
@@ -370,12 +410,15 @@ impl<S: Store> Backend for CasBackend<S> {
                 });
                 released.await?
             }
-            changed => changed?,
+            result => result?,
         };
-        // An expired claim stays in the record, and a beat that is answered late may revive it.
+
+        // Keep tracking a hold that had expired: its claim stays in the record, where a beat that
+        // is acknowledged late could revive it.
         if was_owner || S::IS_LOCAL {
             self.cache.leaves(&request.key, request.hold);
         }
+
         let next = request.next.as_ref().zip(next);
         Ok(ReleaseResponse {
             was_owner,
@@ -399,6 +442,7 @@ impl<S: Store> Backend for CasBackend<S> {
         let _turn = self.turn().await;
         let name = RecordName::Fence(key.clone());
         let mut known: Option<(FenceRecord, RecordVersion)> = None;
+
         for tries in 0..MAX_TRIES {
             let floor = self.store.floor().await?;
             let fence = known.as_ref().map(|(fence, _)| fence);
@@ -407,6 +451,7 @@ impl<S: Store> Backend for CasBackend<S> {
             let Some(fence) = fence else {
                 return Ok(verdict);
             };
+
             let put = ConditionalWrite::of(
                 &name,
                 fence.encode(),
@@ -421,6 +466,7 @@ impl<S: Store> Backend for CasBackend<S> {
                     self.store.read(&name).await?
                 }
             };
+
             let parse = |stored: StoredRecord| match FenceRecord::parse(&stored.value)? {
                 fence if fence.key == key.as_str() => Ok((fence, stored.version)),
                 fence => Err(RecordParseError::OtherKey(fence.key)),
@@ -430,17 +476,18 @@ impl<S: Store> Backend for CasBackend<S> {
                 .transpose()
                 .map_err(|why| unreadable(&self.store, &name, &why))?;
         }
+
         let message = format!("too many programs present tokens for {key} at once");
-        Err(BackendError::new(
+        Err(BackendError::not_applied(
             ErrorCategory::Unavailable,
-            CallOutcome::NotApplied,
             message,
         ))
     }
 
     async fn mark(&self, key: &Key, new: Option<NewMark>) -> Result<Option<Mark>, BackendError> {
         self.store.admit().await?;
-        // Each run leaves a record, and the sidecar of a job may end before its first sweep is due.
+        // Every `once` run leaves a record behind, and a job's sidecar may exit before its first
+        // scheduled sweep, so sweep now.
         self.first_mark.call_once(|| self.sweep_now.notify_one());
         Ok(self.change(key, |draft| Ok(draft.mark(new))).await?.0)
     }
@@ -456,9 +503,11 @@ impl<S: Store> Backend for CasBackend<S> {
     fn disconnect(&self) -> bool {
         let is_sweeping = self.next_sweep.try_lock().is_err();
         let is_idle = !S::IS_LOCAL && !is_sweeping && !self.cache.has_work();
+
         if is_idle {
             self.store.disconnect();
-            // The server may be restored before the next call, and then reuses versions.
+            // The server may be restored from a backup before the next call, and would then reuse
+            // versions.
             self.cache.invalidate_all();
         }
         is_idle
@@ -481,7 +530,7 @@ impl<S: Store> Backend for CasBackend<S> {
     }
 }
 
-/// The error for a record that is not used, with the remedy.
+/// Builds the error for a record that cannot be parsed, including advice on how to fix it.
 pub(super) fn unreadable(
     store: &impl Store,
     name: &RecordName,
@@ -493,6 +542,7 @@ pub(super) fn unreadable(
         RecordName::Heartbeat(_) => "the heartbeat of a holder".to_owned(),
         RecordName::Sweep | RecordName::Floor => "the record of the policy".to_owned(),
     };
+
     let remedy = match why {
         RecordParseError::Format(_) => String::new(),
         _ => format!(
@@ -500,6 +550,7 @@ pub(super) fn unreadable(
             store.removal(name)
         ),
     };
+
     let message = format!("{what} cannot be used: {why}{remedy}");
     BackendError::not_applied(ErrorCategory::Config, message)
         .with_reason(reasons::VERSION_UNSUPPORTED)

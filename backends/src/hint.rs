@@ -1,10 +1,12 @@
-//! The hints that servers pass between sidecars.
+//! Parses the hints that sidecars receive through the server's notification channel.
 //!
 //! | message | event |
 //! |---|---|
-//! | `T <key>` | it may be this sidecar's turn |
-//! | `G <attempt> <request> <token> <x\|s\|-> <age in ms> <key>` | the key was granted to this place; who waits behind it |
-//! | `W <x\|s> <age in ms> <key>` | a waiter wants the key |
+//! | `T <key>` | The key may be free. |
+//! | `G <attempt> <sequence> <token> <x\|s\|-> <age in ms> <key>` | The key was handed over to this attempt's queue entry. The mode and age describe the waiter behind it. |
+//! | `W <x\|s> <age in ms> <key>` | A remote waiter wants the key. |
+//!
+//! The mode is `x` for exclusive, `s` for shared, or `-` if nobody is waiting.
 
 use std::time::Duration;
 
@@ -14,11 +16,12 @@ use pawl_lock::{
     lease::LockMode,
 };
 
-/// Parses a hint; none if it is not understood, because other programs may use the channel. `read` converts the
-/// backend's name of a key to the key.
+/// Parses a hint. Returns `None` for an unrecognized message, because other programs may use the
+/// same channel. `decode_key` converts a key from the form in which the backend stores it.
 pub(super) fn parse(message: &[u8], read: fn(&str) -> Option<Key>) -> Option<BackendEvent> {
     let message = std::str::from_utf8(message).ok()?;
     let (kind, rest) = message.split_once(' ')?;
+
     match kind {
         "T" => Some(BackendEvent::MayBeFree { key: read(rest)? }),
         "G" => {
@@ -28,11 +31,13 @@ pub(super) fn parse(message: &[u8], read: fn(&str) -> Option<Key>) -> Option<Bac
             let token = BackendToken::try_new(words.next()?.parse().ok()?).ok()?;
             let wanted = match words.next()? {
                 "-" => {
+                    // Skip the age, which is meaningless without a waiter.
                     words.next()?;
                     None
                 }
                 mode => Some(wanted(mode, words.next()?)?),
             };
+
             Some(BackendEvent::Granted {
                 key: read(words.next()?)?,
                 hold,
@@ -70,7 +75,7 @@ fn wanted(mode: &str, age: &str) -> Option<RemoteWaiter> {
     })
 }
 
-/// Reads a key that the backend stores unchanged.
+/// Decodes a key for backends that store keys verbatim.
 pub(super) fn plain(key: &str) -> Option<Key> {
     Key::try_new(key).ok()
 }
@@ -91,6 +96,7 @@ mod tests {
             Some(BackendEvent::MayBeFree { key: key.clone() })
         );
         let hint = parse(b"W x 1 x 1 a/b");
+
         assert!(matches!(hint, Some(BackendEvent::Wanted { key: wanted, .. }) if wanted == key));
     }
 
@@ -101,6 +107,7 @@ mod tests {
             parse(b"T a/b:c"),
             Some(BackendEvent::MayBeFree { key: key.clone() })
         );
+
         let wanted = RemoteWaiter {
             mode: LockMode::Shared,
             age: Duration::from_millis(250),
@@ -112,6 +119,7 @@ mod tests {
                 wanted,
             })
         );
+
         let granted = |wanted| BackendEvent::Granted {
             key: key.clone(),
             hold: HoldId::from_bits(0x1f),
@@ -127,6 +135,7 @@ mod tests {
         let hint = |rest: &str| parse(format!("G {:032x} 3 77 {rest} a/b:c", 0x1f).as_bytes());
         assert_eq!(hint("- -1"), Some(granted(None)));
         assert_eq!(hint("s 250"), Some(granted(Some(wanted))));
+
         for noise in [
             "",
             "T",

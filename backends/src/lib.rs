@@ -1,20 +1,23 @@
 //! The backends: how a sidecar talks to each lock server.
 //!
 //! Each backend implements [`pawl_lock::Backend`] and has a plain configuration struct. [`redis`],
-//! [`redlock`] and [`postgres`] decide at the server, in Lua and SQL. [`etcd`], [`zookeeper`],
-//! [`kubernetes`], [`bucket`] and [`memory`] only store records: they implement [`Store`] and share
-//! the compare-and-swap algorithm in `cas`.
+//! [`redlock`] and [`postgres`] run the lock logic on the server, in Lua and SQL. [`etcd`],
+//! [`zookeeper`], [`kubernetes`], [`bucket`] and [`memory`] only store records: they implement
+//! [`Store`] and share the compare-and-swap algorithm in `cas`.
 //!
 //! `docs/guarantees.md` states what each backend guarantees. One conformance suite
 //! (`pawl_e2e::conformance`) tests all of them against the same contract.
 //!
 //! # Must not depend on
-//! The sidecar, its HTTP API or the type `LockPolicy`. From `pawl-crds` it takes only the reasons
-//! that findings report.
+//! The sidecar, its HTTP API or the type `LockPolicy`. This crate uses `pawl-crds` only for the
+//! reason codes of findings.
 
 pub use cas::{
     RECORD_FULL,
-    store::{Store, bucket, etcd, kubernetes, memory, zookeeper},
+    store::{
+        ConditionalWrite, RecordName, Store, StoredRecord, WriteResult, bucket, etcd, kubernetes,
+        memory, zookeeper,
+    },
 };
 pub use connection::manager::{Login, ValueSource};
 pub use scope::Scope;

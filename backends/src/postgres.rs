@@ -1,33 +1,38 @@
-//! The backend `postgres`, in two modes with the same tables and functions.
+//! The `postgres` backend. Its two modes use the same tables and SQL functions.
 //!
 //! # Holds
-//! **A hold is a row, in both modes.** It lasts until its sidecar releases it or the server's clock reaches its end, whatever
-//! happens to the session that requested it. Any session of the same sidecar can renew and release it. One heartbeat row extends all
-//! exclusive holds of a sidecar ([`renewals`]).
+//! **In both modes, a hold is a row.** It lasts until its sidecar releases it or it expires by the
+//! server's clock, no matter what happens to the session that acquired it. Any session of the same
+//! sidecar can renew or release it. A single heartbeat row extends all exclusive holds of a sidecar
+//! that have the same ttl (see [`renewals`]).
 //!
-//! The modes differ in two things:
-//! * **Advisory** commits asynchronously (see Epochs), and its session shows the holds in `pg_locks` ([`advisory`]).
-//! * **Row** commits durably. It needs no session, so it works through a transaction pooler.
+//! The modes differ in how they commit and in whether they need a session:
+//! * **Advisory** commits asynchronously (see [Epochs](#epochs)). Its session also mirrors the
+//!   holds as advisory locks, which makes them visible in `pg_locks` (see [`advisory`]).
+//! * **Row** commits durably. It keeps no session state, so it works through a transaction pooler.
 //!
 //! # Invariants
-//! * Every call is one statement, and so one transaction and one round trip. It locks the key's row first, which serializes the
-//!   calls of a key, and then reads the clock.
-//! * A statement for several keys ([`holds`], [`renewals`]) waits for no locked row, and locks no row that it does not change. So a slow
-//!   call delays only its own key.
-//! * No call waits at the server for a locked row for longer than a sixteenth of the shortest ttl, because the calls behind it on its
-//!   connection wait too. Renewals do not wait there at all.
-//! * A hold ends when it expires by the server's clock. The holder's deadline is earlier, unless the server's clock is stepped
-//!   forward by more than the rest of the ttl.
+//! * Every call is a single statement, and therefore one transaction and one round trip. It first
+//!   locks the key's row, which serializes the calls for that key, and then reads the clock.
+//! * A batch statement (see [`holds`] and [`renewals`]) never waits for a locked row, and only
+//!   locks the rows that it changes. A slow call therefore delays only its own key.
+//! * A call waits at the server for a locked row for at most a sixteenth of the shortest ttl,
+//!   because it also blocks the calls behind it on the same connection. Renewals never wait at the
+//!   server.
+//! * A hold expires by the server's clock. The holder's local deadline comes earlier, unless the
+//!   server's clock is stepped forward by more than the remaining ttl.
 //! * No call shortens a hold.
-//! * An acquire carries the latest instant at which it may be granted. An abandonment leaves a tombstone until later than that. So
-//!   an abandoned attempt is settled at once, whichever connection its calls use.
+//! * An acquire carries the latest instant at which it may be granted, and abandoning an attempt
+//!   leaves a tombstone that outlasts that instant. An abandoned attempt is therefore settled
+//!   immediately, whichever connections its calls were sent on.
 //!
 //! # Epochs
-//! A server that crashed, a standby that was promoted, and restored tables may lack grants. Then nothing is granted until every hold
-//! that can have been lost has expired: see `schema/epochs.sql`. A clean restart causes no such pause.
+//! Grants may be lost when a server crashes, a standby is promoted, or the tables are restored from
+//! a backup. After any of these, nothing is granted until every hold that may have been lost has
+//! expired (see `schema/epochs.sql`). A clean restart causes no such recovery pause.
 //!
 //! # Must not depend on
-//! A `LockPolicy`; session state in mode Row.
+//! `LockPolicy`, or any session state in Row mode.
 
 use std::{
     hash::{BuildHasher, BuildHasherDefault, DefaultHasher},
@@ -79,34 +84,39 @@ mod renewals;
 mod schema;
 mod upkeep;
 
-/// The number of connections in mode Row. With one, each call would wait for the commits of all earlier ones.
+/// The number of connections in Row mode. With only one, each call would have to wait for all
+/// earlier calls to commit.
 const ROW_CONNECTIONS: usize = 2;
 
-/// The backend for one scope. Dropping it closes its connections.
+/// The Postgres backend for one scope. Dropping it closes its connections.
 pub struct Postgres {
     common: Arc<Common>,
-    /// The acquires and releases over each connection.
+    /// One client for each connection. Keys are distributed over them by hash.
     holds: Vec<Holds>,
     renewals: Renewals,
+    /// Wakes the maintenance loop, so that it records a higher maximum ttl at the server.
     max_ttl_raised: Notify,
 }
 
 impl Postgres {
-    /// Creates a backend that connects at its first call.
+    /// Creates a backend. It does not connect until its first call.
     pub fn new(config: PostgresConfig) -> Self {
-        let connections = match config.mode {
+        let connection_count = match config.mode {
             PostgresMode::Advisory => 1,
             PostgresMode::Row => ROW_CONNECTIONS,
         };
         let common = Arc::new(Common::new(config));
-        let holds = (0..connections).map(|index| {
-            let dialler = Dialler {
-                common: Arc::clone(&common),
-                listens: index == 0,
-            };
-            Holds::new(Link::to(dialler, Arc::clone(&common.patience)))
-        });
-        let holds: Vec<_> = holds.collect();
+
+        let holds: Vec<_> = (0..connection_count)
+            .map(|index| {
+                let dialer = Dialler {
+                    common: Arc::clone(&common),
+                    listens: index == 0,
+                };
+                Holds::new(Link::to(dialer, Arc::clone(&common.patience)))
+            })
+            .collect();
+
         Self {
             renewals: Renewals::new(holds[0].link.clone()),
             holds,
@@ -115,12 +125,13 @@ impl Postgres {
         }
     }
 
-    /// The connection for notifications, renewals and background work.
+    /// Returns the manager of the connection that carries notifications, renewals and maintenance.
     fn first(&self) -> &Link {
         &self.holds[0].link
     }
 
-    /// The connection for a key. It is always the same one, so that its acquires and releases arrive in order.
+    /// Returns the client for a key. A key always uses the same connection, so that its acquires
+    /// and releases reach the server in order.
     fn holds(&self, key: &Key) -> &Holds {
         let hash = BuildHasherDefault::<DefaultHasher>::default().hash_one(key);
         &self.holds[usize::from(hash.to_le_bytes()[0]) % self.holds.len()]
@@ -152,20 +163,20 @@ impl Backend for Postgres {
 
     async fn inspect(&self, key: &Key) -> Result<KeyInspection, BackendError> {
         let link = &self.holds(key).link;
-        let asked = link.call(|connection| async move { connection.inspect(key).await });
-        Ok(asked.await?.response)
+        let call = link.call(|connection| async move { connection.inspect(key).await });
+        Ok(call.await?.response)
     }
 
     async fn fence(&self, key: &Key, token: FencingToken) -> Result<FenceResult, BackendError> {
         let link = &self.holds(key).link;
-        let asked = link.call(|connection| async move { connection.fence(key, token).await });
-        Ok(asked.await?.response)
+        let call = link.call(|connection| async move { connection.fence(key, token).await });
+        Ok(call.await?.response)
     }
 
     async fn mark(&self, key: &Key, new: Option<NewMark>) -> Result<Option<Mark>, BackendError> {
         let link = &self.holds(key).link;
-        let asked = link.call(|connection| async move { connection.mark(key, new).await });
-        Ok(asked.await?.response)
+        let call = link.call(|connection| async move { connection.mark(key, new).await });
+        Ok(call.await?.response)
     }
 
     async fn check(&self) -> Result<Vec<Finding>, BackendError> {
@@ -182,24 +193,31 @@ impl Backend for Postgres {
             }
             connection => connection?,
         };
+
         let rows = connection
             .query(&probe::facts_sql(&common.config.schema))
             .await?;
-        let facts = probe::read_facts(&rows).map_err(|failure| common.fail(failure))?;
-        if facts.is_read_only || !facts.has_tables {
-            // The next connection finds the primary, or creates the tables.
+        let server = probe::read_facts(&rows).map_err(|error| common.fail(error))?;
+
+        if server.is_read_only || !server.has_tables {
+            // Reconnecting finds the new primary, or creates the missing tables.
             connection.discard();
-            let why = if facts.has_tables {
+            let error = if server.has_tables {
                 Failure::ReadOnly
             } else {
                 Failure::Gone
             };
-            return Err(common.fail(why));
+            return Err(common.fail(error));
         }
-        let mut findings = probe::findings(&facts, connection.is_pooled, common.config.mode);
-        let connections = self.holds.iter().filter_map(|holds| holds.link.current());
-        let connections: Vec<_> = connections.collect();
+
+        let mut findings = probe::findings(&server, connection.is_pooled, common.config.mode);
+        let connections: Vec<_> = self
+            .holds
+            .iter()
+            .filter_map(|holds| holds.link.current())
+            .collect();
         findings.extend(cluster::check(common, &connections).await);
+
         Ok(findings)
     }
 

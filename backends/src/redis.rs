@@ -1,34 +1,46 @@
-//! The backend `redis`: a single Redis (7.0 or newer) or Valkey server.
+//! The `redis` backend: a single Redis (7.0 or newer) or Valkey server.
 //!
 //! # Stored keys
-//! The *head* of a lock is the string `pawl:{<scope>|<key>}`: the last token and the exclusive hold. It outlives the hold, and is
-//! all that a lock without contention needs. Shared holds, the queue and abandoned ids are *entries* of a sorted set beside it
-//! (`:e`), and the highest fenced token is a string (`:f`). The names share a hash tag, so they are in one slot of a cluster.
-//! `scripts/prelude.lua` has the formats. A value of another format is refused, and never written.
+//! The *head* of a lock is the string `pawl:{<scope>|<key>}`. It stores the last token and the
+//! exclusive hold, outlives that hold, and is all that an uncontended lock needs. Shared holds,
+//! queue entries and tombstones are the *entries* of a sorted set with the suffix `:e`. The fence
+//! is a string with the suffix `:f`. All these names share a hash tag, so a cluster stores them in
+//! the same hash slot.
+//!
+//! `scripts/prelude.lua` describes the formats. A value in any other format causes an error and is
+//! never overwritten.
 //!
 //! # Protocol
-//! * **Every call is one script**, sent as `EVALSHA`, and again as `EVAL` if the server does not know it. Expiries are
-//!   replicated and logged as instants, so neither a replica nor a restart extends them.
-//! * **Token:** the last token plus 1, and at least the server's clock in milliseconds. The last token is kept for
-//!   [`RedisConfig::remember`] after the key's last use. Later, and after the server lost its data, tokens still increase
-//!   with the clock. They decrease only if the clock is set back by more than that time.
-//! * **Queue:** ordered by the server's clock minus the time that the caller has waited. Under [`Order::Fifo`] a free key is
-//!   reserved for the oldest live place, one that was refreshed within its `keep`. Shared places at the head are served together.
-//! * **Wake-up:** scripts publish to the channel of the sidecar concerned, and only if it has a waiter. Hints arrive on the
-//!   connection of the calls (RESP3 pushes).
-//! * **Hand-over:** the script that frees a key grants it to the first exclusive place, and the hint has the token. So the next
-//!   holder needs no call. This requires that somebody receives the hint, because the hold would otherwise last for a ttl.
-//! * **Abandonment** leaves a tombstone for the attempt's ttl plus a minute. No call is in flight for longer, because
-//!   connections drop undelivered data after 10 seconds. One command is therefore enough.
-//! * **Replicas:** with [`RedisConfig::wait_replicas`] a grant or a renewal is answered after that many replicas confirmed it
-//!   (`WAIT`). It blocks the calls behind it, so acquires have a connection of their own. An unconfirmed grant is unknown. A
-//!   failover can still lose a hold, but in a smaller window.
+//! * **Every call is one script.** It is sent with `EVALSHA`, and again with `EVAL` if the server
+//!   has not cached it. Expiries are replicated and logged as absolute times, so neither a failover
+//!   nor a restart extends them.
+//! * **Tokens:** the next token is the last one plus 1, and at least the server's clock in
+//!   milliseconds. The last token is kept for [`RedisConfig::keep_tokens`] after the key's last
+//!   use. After that, or after the server has lost its data, the clock keeps tokens increasing.
+//!   They decrease only if the clock is set back by more than that time.
+//! * **Queue:** entries are ordered by the server's clock minus the time that the caller has
+//!   already waited. With [`QueueOrder::Fifo`], a free key is reserved for the oldest entry that
+//!   has been refreshed within its ttl. Shared entries at the front of the queue are served
+//!   together.
+//! * **Hints:** scripts publish to the channel of the affected sidecar, and only if there is a
+//!   waiter. Hints arrive as RESP3 pushes on the same connection that carries the calls.
+//! * **Handover:** the script that frees a key grants it to the first queue entry if that entry is
+//!   exclusive. The hint carries the token, so the next holder needs no call. A handover requires a
+//!   subscriber for the hint, because the hold would otherwise stay unused for a whole ttl.
+//! * **Abandoning** an attempt leaves a tombstone for the attempt's ttl plus one minute. No call
+//!   stays in flight that long, because connections drop undelivered data after 10 seconds. So one
+//!   command is enough.
+//! * **Replicas:** with [`RedisConfig::wait_replicas`], a grant or renewal succeeds only after that
+//!   many replicas have confirmed it (`WAIT`). `WAIT` blocks the commands behind it, so acquires
+//!   use a separate connection. An unconfirmed grant has an unknown outcome. A failover can still
+//!   lose a hold, but the window is smaller.
 //!
 //! # Limits
-//! Class `BestEffort`: a failover, a restart without an append-only file, or a jump of the server's clock can end a hold
-//! early, and a second holder may be granted. Fencing at the resource makes that harmless. See `docs/backends/redis.md`.
+//! The safety class is `BestEffort`. A failover, a restart without an append-only file, or a jump
+//! of the server's clock can end a hold early, and the key may then be granted to a second holder.
+//! Fencing at the resource makes that harmless. See `docs/backends/redis.md`.
 //!
-//! [`Order::Fifo`]: pawl_lock::lease::Order::Fifo
+//! [`QueueOrder::Fifo`]: pawl_lock::lease::QueueOrder::Fifo
 
 use std::{pin::Pin, sync::Arc, time::Duration};
 
@@ -67,15 +79,17 @@ pub mod reply;
 pub mod scripts;
 mod slot;
 
-/// How long the tombstone of an abandoned attempt outlives the attempt's ttl.
+/// How long the tombstone of an abandoned attempt outlives the attempt's ttl. No call stays in
+/// flight for longer than this.
 pub(super) const TOMBSTONE: Duration = Duration::from_mins(1);
 
-/// A backend on one Redis server.
+/// A backend that stores locks on a single Redis server.
 pub struct Redis {
     config: RedisConfig,
     calls: Arc<Calls>,
     link: Link,
-    /// The connection for acquires that replicas must confirm, so that renewals do not wait for their `WAIT`.
+    /// A separate connection for grants that replicas must confirm, so that renewals are not
+    /// blocked behind their `WAIT`. `None` if no confirmation is required.
     confirmed: Option<Link>,
     confirmation: Confirmation,
     renewals: Renewals,
@@ -83,7 +97,7 @@ pub struct Redis {
     sink: Arc<EventSink>,
 }
 
-/// How many replicas must have a grant or a renewal before it is answered, and how long they have.
+/// How many replicas must confirm a grant or renewal, and how long they may take.
 #[derive(Clone, Copy, Debug)]
 struct Confirmation {
     replicas: u32,
@@ -91,15 +105,17 @@ struct Confirmation {
 }
 
 impl Confirmation {
-    /// Whether enough replicas have all writes that were answered on the connection. Waits for about a quarter of `ttl` at most.
+    /// Returns whether enough replicas have received all writes that have completed on the
+    /// connection. Waits for at most about a quarter of `ttl`.
     async fn wait(self, connection: &Arc<Connection>, ttl: Duration) -> Result<bool, BackendError> {
         if self.replicas == 0 {
             return Ok(true);
         }
+
         let until = Instant::now() + self.timeout.min(ttl / 4);
         loop {
             let confirmed = connection.is_replicated(self.replicas).await;
-            // The write before it had its effect, whatever this error says about `WAIT`.
+            // The preceding write has taken effect, even if `WAIT` itself was not applied.
             let confirmed = confirmed.map_err(|error| error.with_outcome(CallOutcome::Unknown))?;
             if confirmed || Instant::now() >= until {
                 return Ok(confirmed);
@@ -109,15 +125,16 @@ impl Confirmation {
 }
 
 impl Redis {
-    /// Creates a backend that connects at its first call. `process` identifies the sidecar: 64 random bits.
+    /// Creates a backend that connects on its first call. `sidecar_id` is 64 random bits that
+    /// identify this sidecar.
     ///
     /// # Errors
-    /// [`InvalidUrl`] if [`RedisConfig::url`] is invalid or contains a user or a password.
+    /// Returns [`InvalidUrlError`] if [`RedisConfig::url`] is invalid or contains credentials.
     pub fn new(config: RedisConfig, scope: Scope, process: u64) -> Result<Self, InvalidUrl> {
         Self::build(config, scope, process, Kind::Standalone)
     }
 
-    /// The same for a node of a cluster.
+    /// Like [`Self::new`], but for one node of a cluster.
     fn node(config: RedisConfig, scope: Scope, process: u64) -> Result<Self, InvalidUrl> {
         Self::build(config, scope, process, Kind::ClusterNode)
     }
@@ -134,6 +151,7 @@ impl Redis {
         };
         let is_clustered = kind == Kind::ClusterNode;
         let must_confirm = config.wait_replicas > 0;
+
         let sink: Arc<EventSink> = Arc::default();
         let events = Arc::clone(&sink);
         let subscription = Subscription {
@@ -142,7 +160,8 @@ impl Redis {
                 Notice::Again => events.send(BackendEvent::Resync),
                 Notice::Message(message) => {
                     match hint::parse(message, hint::plain) {
-                        // The next request reads the grant back, and waits for the replicas.
+                        // A handover has not been confirmed by the replicas, so treat it as a plain
+                        // hint. The next acquire reads the grant and waits for them.
                         Some(BackendEvent::Granted { key, .. }) if must_confirm => {
                             events.send(BackendEvent::MayBeFree { key });
                         }
@@ -152,14 +171,15 @@ impl Redis {
                 }
             }),
         };
+
         let confirmed = must_confirm.then(|| Link::new(endpoint.clone(), None));
-        let calls = Calls::new(&scope, process, config.remember, Server::Alone);
-        let calls = Arc::new(calls);
+        let calls = Arc::new(Calls::new(&scope, process, config.remember, Server::Alone));
         let link = Link::new(endpoint, Some(subscription));
         let confirmation = Confirmation {
             replicas: config.wait_replicas,
             timeout: config.replica_timeout,
         };
+
         Ok(Self {
             renewals: Renewals::new(link.clone(), Arc::clone(&calls), confirmation, is_clustered),
             calls,
@@ -172,12 +192,12 @@ impl Redis {
         })
     }
 
-    /// The link for calls that grant a hold.
+    /// Returns the connection manager for calls that may grant a hold.
     fn granting(&self) -> &Link {
         self.confirmed.as_ref().unwrap_or(&self.link)
     }
 
-    /// Fails while the server may evict locks and the policy does not allow that.
+    /// Fails if the server may evict locks and the policy does not allow that.
     fn trust(&self, connection: &Connection) -> Result<(), BackendError> {
         match probe::eviction(&connection.server(), self.config.allow_eviction) {
             Some(finding) if finding.is_fatal => Err(BackendError::new(
@@ -189,8 +209,8 @@ impl Redis {
         }
     }
 
-    /// Abandons an attempt that was refused without a place in the queue. Otherwise its first call, which may still be
-    /// in flight, could take the key for a caller that was already answered.
+    /// Abandons a repeated attempt that was refused and not queued. Otherwise its first call, which
+    /// may still be in flight, could acquire the key for a caller that has already been refused.
     async fn settle_refused(
         &self,
         request: &AcquireRequest,
@@ -199,31 +219,35 @@ impl Redis {
         if matches!(answer, AcquireResponse::Granted(_)) || request.queue_entry.is_some() {
             return Ok(());
         }
+
         self.abandon(&abandonment(&request.key, request.hold, request.mode))
             .await
             .map(|_| ())
     }
 
-    /// Releases a hold and leaves a tombstone, because a repeated call that is still in flight could take the key
-    /// again.
+    /// Releases a hold and leaves a tombstone, so that a repeated call that is still in flight
+    /// cannot acquire the key again.
     async fn release_for_good(
         &self,
         request: &ReleaseRequest,
     ) -> Result<ReleaseResponse, BackendError> {
         self.abandon(&abandonment(&request.key, request.hold, request.mode))
             .await?;
+
         let next = match &request.next {
             Some(next) => Some(self.acquire(next).await?),
             None => None,
         };
+
         Ok(ReleaseResponse {
-            // An abandonment does not report the owner, but the last renewal confirmed the hold.
+            // Abandoning does not report ownership, but the last renewal confirmed the hold.
             was_owner: true,
             next,
         })
     }
 
-    /// Passes a ttl in use to both connections. They are replaced after a silence of a fraction of the shortest ttl.
+    /// Reports a ttl in use to both connection managers, whose response timeout is a fraction of
+    /// the shortest ttl.
     fn note(&self, ttl: Ttl) {
         self.link.note(ttl.as_duration());
         if let Some(confirmed) = &self.confirmed {
@@ -231,40 +255,48 @@ impl Redis {
         }
     }
 
-    /// Fails if too few replicas confirmed a grant. The hold stays, for the slot to ask again or to abandon it. It must not be
-    /// released here: a release that arrives late would end the hold after a retry was granted.
+    /// Fails if too few replicas confirm a grant in time.
+    ///
+    /// The hold then stays on the server, and the slot retries or abandons the attempt. It must not
+    /// be released here, because a delayed release could end the hold after a retry has been
+    /// granted.
     async fn confirm_grant(
         &self,
         connection: &Arc<Connection>,
         ttl: Duration,
     ) -> Result<(), BackendError> {
-        // Boxed like the other rare steps, because it would enlarge the future of every call.
+        // Boxed, like the other rare paths, to keep the future of every call small.
         if self.confirmation.replicas == 0
             || Box::pin(self.confirmation.wait(connection, ttl)).await?
         {
             return Ok(());
         }
+
         Err(unconfirmed())
     }
 
-    /// Reads the server's settings, and reports the unsafe ones.
+    /// Reads the server's settings again, and returns findings for the unsafe ones.
     async fn check_server(&self) -> Result<Vec<Finding>, BackendError> {
         let connection = self.link.connection().await?;
         connection.refresh().await?;
         let server = connection.server();
+
         if let Some(confirmed) = &self.confirmed {
             confirmed
                 .connection()
                 .await?
                 .set_server(Arc::clone(&server));
         }
+
         Ok(probe::findings(&server, &self.config))
     }
 
-    /// Checks that the server accepts every command that locks need.
+    /// Checks that the server accepts every command that locks need. Returns findings if hints are
+    /// forbidden or the server's clock is implausible.
     async fn check_rights(&self) -> Result<Vec<Finding>, BackendError> {
         let connection = self.link.connection().await?;
         let probed = self.calls.probe(&connection).await?;
+
         let mut findings = Vec::from_iter(probe::clock_finding(probed.clock_millis));
         if !(probed.can_tell && connection.can_hear()) {
             findings.push(probe::hints_forbidden());
@@ -273,7 +305,8 @@ impl Redis {
     }
 }
 
-/// An abandonment whose tombstone outlives all calls in flight.
+/// Builds an abandon request. Even with the minimum ttl, its tombstone outlives every call in
+/// flight.
 fn abandonment(key: &Key, hold: HoldId, mode: LockMode) -> AbandonRequest {
     AbandonRequest {
         key: key.clone(),
@@ -299,6 +332,7 @@ impl Backend for Redis {
 
     async fn acquire(&self, request: &AcquireRequest) -> Result<AcquireResponse, BackendError> {
         self.note(request.ttl);
+
         let asked = self.granting().call(|connection| async move {
             self.trust(&connection)?;
             let acquired = self.calls.acquire(&connection, request, None).await?;
@@ -312,10 +346,12 @@ impl Backend for Redis {
             response: answer,
             is_repeated,
         } = asked.await?;
+
         if is_repeated {
             self.repeated.note(request.hold);
             Box::pin(self.settle_refused(request, &answer)).await?;
         }
+
         Ok(answer)
     }
 
@@ -330,9 +366,11 @@ impl Backend for Redis {
                 |connection: Arc<_>| async move { self.calls.rest(&connection, request).await };
             return Ok(Box::pin(self.link.call(rest)).await?.response);
         }
+
         if self.repeated.contains(request.hold) {
             return Box::pin(self.release_for_good(request)).await;
         }
+
         let hold = (&request.key, request.hold);
         let Some(next) = &request.next else {
             let asked = self.link.call(|connection| async move {
@@ -340,14 +378,17 @@ impl Backend for Redis {
             });
             return Ok(asked.await?.response);
         };
+
+        // Release the hold and try the next attempt in the same script.
         self.note(next.ttl);
         let asked = self.granting().call(|connection| async move {
             if self.trust(&connection).is_err() {
-                // The hold is still released. The next attempt gets the reason when it calls `acquire`.
+                // Release the hold anyway. The next attempt gets the error when it calls `acquire`.
                 let released = self.calls.release(&connection, hold, None, None).await?;
                 let next = Some(AcquireResponse::Busy(BusyInfo::default()));
                 return Ok(ReleaseResponse { next, ..released });
             }
+
             let released = self
                 .calls
                 .release(&connection, hold, Some(next), None)
@@ -362,10 +403,12 @@ impl Backend for Redis {
             response: answer,
             is_repeated,
         } = asked.await?;
-        if let (true, Some(acquired)) = (is_repeated, &answer.next) {
+
+        if is_repeated && let Some(acquired) = &answer.next {
             self.repeated.note(next.hold);
             Box::pin(self.settle_refused(next, acquired)).await?;
         }
+
         Ok(answer)
     }
 
@@ -374,6 +417,7 @@ impl Backend for Redis {
             .link
             .call(|connection| async move { self.calls.abandon(&connection, request).await });
         let abandoned = asked.await?.response;
+
         self.repeated.settled(request.hold);
         Ok(abandoned)
     }
@@ -422,9 +466,11 @@ impl Backend for Redis {
         let subscription = EventSubscription::new(Arc::clone(&self.sink), events);
         Box::pin(async move {
             let _subscription = subscription;
+
             let links = [Some(&self.link), self.confirmed.as_ref()];
             let links: Vec<&Link> = links.into_iter().flatten().collect();
             let kept = futures::future::join_all(links.iter().map(|link| link.maintain()));
+
             match &self.link.endpoint().address {
                 Address::Primary(sentinels) => {
                     futures::join!(kept, sentinels.follow(&links));

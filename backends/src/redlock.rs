@@ -1,25 +1,30 @@
-//! The backend `redlock`: an odd number of independent Redis servers that decide by majority.
+//! The `redlock` backend: an odd number of independent Redis servers that decide by majority.
 //!
-//! [`pawl_lock::quorum`] has the rules of the vote. Each node runs the scripts of [`super::redis`], on keys with another prefix
-//! (`pawl:redlock:{…}`).
+//! [`pawl_lock::quorum`] defines the voting rules. Each node runs the scripts of [`super::redis`],
+//! on keys with a different prefix (`pawl:redlock:{…}`).
 //!
 //! # Protocol
-//! * **All nodes are asked at once, and the caller is answered as soon as the result is certain.** A node that does not answer
-//!   within [`RedlockConfig::patience`] counts as down. Calls to slow nodes are finished by a bounded set of tasks. Each node has
-//!   its own connection, so a dead node delays no other.
-//! * **A cycle costs one command per node for the acquire and one for the release.** A second phase is needed only if the nodes
-//!   assigned different tokens.
-//! * **A failed attempt is undone before the caller is answered:** the nodes that granted it take it back. A node that has not
-//!   confirmed this does not count for the same attempt again, because the late command might undo a later grant.
-//! * **Restart:** a node counts for a grant once it has been running for longer than the longest ttl.
-//! * **Hints:** each node notifies waiters on its own, and one notification is enough. Callers that split a vote notify nobody.
+//! * **Each call goes to all nodes at once, and returns as soon as its result is certain.** A node
+//!   that does not respond within [`RedlockConfig::timeout_for`] is treated as down. A bounded set
+//!   of background tasks finishes the calls to slow nodes. Each node has its own connection, so a
+//!   dead node does not delay the others.
+//! * **An acquire and a release each cost one command per node.** A second phase is needed only if
+//!   the nodes assigned different tokens.
+//! * **A failed attempt is undone before the call returns**, on every node that granted it. Until a
+//!   node has confirmed that, it cannot vote on the same attempt again, because the delayed command
+//!   might undo a later grant.
+//! * **Restarts:** a node may vote only after it has been running for longer than the longest ttl.
+//! * **Hints:** each node notifies waiters independently, and one hint is enough. No hint is sent
+//!   after a split vote.
 //!
 //! # Limits
-//! There is no queue: places serve notifications only, so [`Order::Fifo`] is refused at admission. The class is
-//! `BestEffort`: a node whose clock jumps ahead ends holds early, and may seem to run for longer than it does. See
-//! `docs/backends/redlock.md`.
+//! Waiters are not ordered. Queue entries exist only so that they receive hints, and
+//! [`QueueOrder::Fifo`] is rejected at admission.
 //!
-//! [`Order::Fifo`]: pawl_lock::lease::Order::Fifo
+//! The safety class is `BestEffort`. A node whose clock jumps forward expires holds early, and may
+//! report a longer uptime than it has. See `docs/backends/redlock.md`.
+//!
+//! [`QueueOrder::Fifo`]: pawl_lock::lease::QueueOrder::Fifo
 
 use std::{pin::Pin, sync::Arc};
 
@@ -58,17 +63,19 @@ mod reading;
 pub mod tally;
 mod upkeep;
 
-/// A backend on independent Redis servers.
+/// A backend that stores each lock on a majority of independent Redis servers.
 pub struct Redlock {
     nodes: Arc<Nodes>,
     sink: Arc<EventSink>,
 }
 
 impl Redlock {
-    /// Creates a backend that connects at its first call. `process` identifies the sidecar: 64 random bits.
+    /// Creates a backend that connects on its first call. `sidecar_id` is 64 random bits that
+    /// identify this sidecar.
     ///
     /// # Errors
-    /// [`InvalidNodes`] unless the nodes are an odd number from 3 to 15 of different servers.
+    /// Returns [`InvalidNodesError`] unless the configuration has valid URLs for an odd number of
+    /// distinct servers, from 3 to 15.
     pub fn new(
         config: RedlockConfig,
         scope: Scope,
@@ -77,6 +84,7 @@ impl Redlock {
     ) -> Result<Self, InvalidNodes> {
         let quorum = Quorum::try_new(config.nodes.len())?;
         let sink: Arc<EventSink> = Arc::default();
+
         let mut nodes: Vec<Node> = Vec::with_capacity(config.nodes.len());
         for (index, url) in config.nodes.iter().enumerate() {
             let endpoint = config
@@ -86,6 +94,7 @@ impl Redlock {
                     node: index + 1,
                     source,
                 })?;
+
             let server = endpoint.name();
             if nodes
                 .iter()
@@ -93,9 +102,11 @@ impl Redlock {
             {
                 return Err(InvalidNodes::Twice { server });
             }
+
             let subscription = subscription(process, Arc::clone(&sink));
             nodes.push(Node::new(Link::new(endpoint, Some(subscription))));
         }
+
         let calls = Calls::new(&scope, process, config.remember, Server::Node);
         Ok(Self {
             nodes: Arc::new(Nodes::new(config, quorum, calls, clock, nodes)),
@@ -104,6 +115,7 @@ impl Redlock {
     }
 }
 
+/// Creates a subscription that forwards one node's hints to `sink`.
 fn subscription(process: u64, sink: Arc<EventSink>) -> Subscription {
     Subscription {
         channel: channel(process),

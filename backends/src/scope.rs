@@ -4,12 +4,12 @@ use std::{fmt, sync::Arc};
 
 use pawl_lock::{Key, Namespace, PolicyName, name::InvalidName};
 
-/// The namespace of a backend's keys: `<namespace>/<policy>`, or `=<prefix>` if the policy sets a prefix in order to
-/// share its keys.
+/// The prefix of a policy's keys on the server: `<namespace>/<policy>`, or `=<prefix>` if the
+/// policy sets a prefix in order to share its keys.
 ///
-/// The names from [`Scope::name`] are injective: different pairs of scope and key have different names. A scope never
-/// contains the separator `|`, so the first one in a name ends the scope, whatever the key contains. A namespace never
-/// contains `=`, so a prefix never looks like a policy.
+/// [`Scope::qualify`] is injective: different pairs of scope and key get different names. A scope
+/// never contains the separator `|`, so the first `|` in a name ends the scope, whatever the key
+/// contains. A namespace never contains `=`, so a prefix cannot be mistaken for a policy.
 ///
 /// Cheap to clone.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -19,15 +19,16 @@ impl Scope {
     /// Maximum length of a prefix, in bytes.
     pub const MAX_PREFIX_LEN: usize = 253;
 
-    /// The scope of a policy.
+    /// Returns the scope of a policy that sets no prefix.
     pub fn of(namespace: &Namespace, policy: &PolicyName) -> Self {
         Self(format!("{namespace}/{policy}").into())
     }
 
-    /// The scope that all policies with this prefix share: 1 to 253 bytes of `[A-Za-z0-9._:/@-]`.
+    /// Returns the scope that all policies with this prefix share. A prefix is 1 to 253 bytes of
+    /// `[A-Za-z0-9._:/@-]`.
     ///
     /// # Errors
-    /// [`InvalidName`] with the first fault from the left.
+    /// [`InvalidName`] if the prefix is empty or too long, or for its first invalid byte.
     pub fn with_prefix(prefix: &str) -> Result<Self, InvalidName> {
         if prefix.is_empty() {
             return Err(InvalidName::Empty);
@@ -38,6 +39,7 @@ impl Scope {
                 most: Self::MAX_PREFIX_LEN,
             });
         }
+
         let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"._:/@-".contains(&byte);
         match prefix.bytes().position(|byte| !is_allowed(byte)) {
             None => Ok(Self(format!("={prefix}").into())),
@@ -48,12 +50,12 @@ impl Scope {
         }
     }
 
-    /// The text, without a key.
+    /// Returns the scope as a string, without the trailing separator.
     pub fn as_str(&self) -> &str {
         &self.0
     }
 
-    /// The name of a key at the backend: `<scope>|<key>`, at most 571 bytes.
+    /// Returns the name under which the server stores a key: `<scope>|<key>`, at most 571 bytes.
     pub fn name(&self, key: &Key) -> String {
         let mut name = String::with_capacity(self.0.len() + 1 + key.as_str().len());
         name.push_str(&self.0);
@@ -75,8 +77,8 @@ impl fmt::Debug for Scope {
     }
 }
 
-/// Two different keys that end in parts with a special meaning in backends, patterns and URLs. They have up to 253 bytes,
-/// and long ones often differ only at their ends.
+/// Generates two distinct keys that end in fragments with a special meaning in backends, patterns
+/// or URLs. The keys are up to 253 bytes long, and long ones often differ only at the end.
 #[cfg(test)]
 pub(super) fn odd_keys() -> impl proptest::strategy::Strategy<Value = (Key, Key)> {
     use proptest::{
@@ -107,10 +109,11 @@ pub(super) fn odd_keys() -> impl proptest::strategy::Strategy<Value = (Key, Key)
         "\u{1f512}",
         "-",
     ];
+
     let length = || prop_oneof![Just(0), Just(Key::MAX_LEN), 1..Key::MAX_LEN];
     let key = || {
         (length(), vec(select(&PARTS[..]), 1..5)).prop_filter_map(
-            "it is a key",
+            "the key must be valid",
             |(length, parts)| {
                 let end = parts.concat();
                 let start = "x".repeat(length.saturating_sub(end.len()));
@@ -118,7 +121,8 @@ pub(super) fn odd_keys() -> impl proptest::strategy::Strategy<Value = (Key, Key)
             },
         )
     };
-    (key(), key()).prop_filter("they differ", |(one, other)| one != other)
+
+    (key(), key()).prop_filter("the keys must differ", |(one, other)| one != other)
 }
 
 #[cfg(test)]
@@ -163,6 +167,7 @@ mod tests {
             "b", "c", "b/c", "a/b", "b-c", "a", "b.c", "|b", "b|c", "a/b|c", "=a|b",
         ]
         .map(|key| Key::try_new(key).unwrap());
+
         let names: HashSet<String> = scopes
             .iter()
             .flat_map(|scope| keys.iter().map(|key| scope.name(key)))
@@ -179,6 +184,7 @@ mod tests {
                 "{bad:?}"
             );
         }
+
         let long = "x".repeat(Scope::MAX_PREFIX_LEN);
         assert!(Scope::with_prefix(&long).is_ok());
         assert!(matches!(

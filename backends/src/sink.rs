@@ -1,23 +1,25 @@
-//! The destination of a backend's events.
+//! Delivers a backend's events to its subscriber.
 
 use std::{ops::RangeInclusive, sync::Arc};
 
 use parking_lot::Mutex;
 use pawl_lock::backend::{BackendEvent, EventHandler};
 
-/// Forwards events to the subscriber of [`pawl_lock::Backend::run`], and drops them if there is none. Only ends of sessions are
-/// kept for the next subscriber, because leases depend on them.
+/// Forwards events to the handler that was passed to [`pawl_lock::Backend::run`].
+///
+/// Events are dropped while there is no subscriber. The exception is `SessionLost`, which is kept
+/// for the next subscriber because leases depend on it.
 #[derive(Default)]
 pub(crate) struct EventSink(Mutex<Subscriber>);
 
 #[derive(Default)]
 struct Subscriber {
     events: Option<Arc<dyn EventHandler>>,
-    /// Sessions that ended without a subscriber.
+    /// The sessions that were lost while there was no subscriber.
     unreported: Option<RangeInclusive<u64>>,
 }
 
-/// Keeps an [`EventSink`] connected until it is dropped.
+/// Keeps a handler subscribed to an [`EventSink`]. Dropping it unsubscribes the handler.
 pub(crate) struct EventSubscription(Arc<EventSink>);
 
 impl EventSink {
@@ -25,7 +27,7 @@ impl EventSink {
         let mut subscriber = self.0.lock();
         match (&subscriber.events, event) {
             (Some(events), event) => {
-                // The guard is released before the receiver runs, because the receiver may call the backend.
+                // Unlock before the handler runs, because it may call back into the backend.
                 let events = events.clone();
                 drop(subscriber);
                 events.notify(event);
@@ -41,16 +43,18 @@ impl EventSink {
 }
 
 impl EventSubscription {
-    /// Forwards events to `events` from now on, beginning with the ends of sessions that were not reported yet.
+    /// Subscribes `handler`, and first delivers the lost sessions that have not been reported yet.
     pub(crate) fn new(sink: Arc<EventSink>, events: Arc<dyn EventHandler>) -> Self {
         let unreported = {
             let mut subscriber = sink.0.lock();
             subscriber.events = Some(Arc::clone(&events));
             subscriber.unreported.take()
         };
+
         for session in unreported.into_iter().flatten() {
             events.notify(BackendEvent::SessionLost { session });
         }
+
         Self(sink)
     }
 }
@@ -81,11 +85,14 @@ mod tests {
             sink.send(BackendEvent::SessionLost { session });
         }
         sink.send(BackendEvent::Resync);
+
         let recorder = Arc::new(Recorder::default());
         let subscription = EventSubscription::new(Arc::clone(&sink), recorder.clone());
         sink.send(BackendEvent::SessionLost { session: 5 });
+
         drop(subscription);
         sink.send(BackendEvent::Resync);
+
         let lost = |session| BackendEvent::SessionLost { session };
         assert_eq!(*recorder.0.lock(), [lost(3), lost(4), lost(5)]);
     }

@@ -1,7 +1,8 @@
-//! The records that this process knows, its claims in them, and the events that follow from their changes.
+//! Caches lock records, tracks this process's claims in them, and turns their changes into events.
 //!
-//! No grant depends on it, because each write compares the version that it was decided on. It saves reads, and it counts for how
-//! long the claims of others have been unchanged.
+//! A stale cache cannot cause a wrong grant, because every write compares the version that it is
+//! based on. The cache saves reads, and measures how long the claims of other processes have been
+//! unchanged.
 
 use std::{collections::HashMap, sync::Arc, time::Duration};
 
@@ -15,7 +16,7 @@ use pawl_lock::{
     record::{
         CapacityError, Claim, HeartbeatQuery, LockRecord, MAX_CLAIMS, RecordCodec as _,
         RecordParseError, RecordUpdate, RecordVersion, UpdateContext,
-        heartbeat::{HeartbeatId, HeartbeatRecord, HeartbeatState as Heartbeat, HeartbeatTable},
+        heartbeat::{HeartbeatId, HeartbeatRecord, HeartbeatState, HeartbeatTable},
     },
 };
 use tokio::sync::Notify;
@@ -28,21 +29,23 @@ use crate::sink::EventSink;
 
 mod state;
 
-/// How long the first hold of a key must last before its record is watched, so that keys that are used once cost no watch. Only
-/// a key that is used again may be kept idle, and then asked for through the watch.
+/// How long the first hold of a key must last before its record is watched, so that keys that are
+/// used only once cost no watch. A reused key is watched immediately, because its hold may be
+/// retained while idle, and remote waiters ask for it through the watch.
 const HELD: Duration = Duration::from_millis(20);
-/// How long a record is watched after its last use.
+/// How long a record stays watched after its last use.
 const UNUSED: Duration = Duration::from_secs(5);
 
-/// The records of one scope that this process knows.
+/// What this process knows about the records of one scope.
 pub(super) struct Cache {
     pub(super) clock: Clock,
     pub(super) sink: Arc<EventSink>,
-    /// Random numbers, which a simulation repeats.
+    /// The source of random numbers. Simulations replace it with a seeded one.
     pub(super) random: fn() -> u64,
     state: Mutex<Cached>,
-    /// Notified when a watch begins or ends earlier than was planned.
+    /// Notified when a watch must start or stop earlier than was scheduled.
     watches: Notify,
+    /// False for a local store, which reports all changes without watches.
     has_watches: bool,
 }
 
@@ -51,54 +54,63 @@ struct Cached {
     locks: HashMap<Key, Lock>,
     heartbeats: HeartbeatTable,
     watches: Watches,
-    /// How many records were in use when room was last made.
+    /// How many entries had a claim of this process when `make_room` last counted them.
     in_use: usize,
-    /// The number of the last session.
+    /// The last session number that was assigned. Each hold has a session of its own, so that its
+    /// loss can be reported separately.
     sessions: u64,
 }
 
-/// A record and its version.
+/// A parsed lock record and its version.
 #[derive(Clone, Debug)]
 pub(super) struct Snapshot {
     pub(super) record: LockRecord,
     pub(super) version: RecordVersion,
 }
 
+/// The cache entry of one key.
 #[derive(Default)]
 struct Lock {
     latest: Option<Snapshot>,
+    /// Since when each claim has been seen unchanged.
     seen: Observations<HoldId, u64>,
     own: Vec<OwnClaim>,
-    /// The waiter that the slot was notified of.
+    /// The remote waiter that was last reported to the slot.
     notified: Option<HoldId>,
-    /// When the server last showed the record.
+    /// When the record was last received from the server.
     shown: Instant,
     /// Whether this process has used the key before.
     is_used_again: bool,
 }
 
-/// A hold or a place of this process.
+/// A hold or a queue entry of this process.
 struct OwnClaim {
     id: HoldId,
     part: Role,
-    /// [`LockRecord::revision`] when it was last confirmed; 0 while the first call is under way.
+    /// The [`LockRecord::revision`] at which the claim was last confirmed, or 0 while its first
+    /// call is in flight.
     revision: u64,
-    /// When it is given up, because the slot makes no more calls for it.
+    /// When the claim is cleaned up, unless the slot makes another call for it.
     until: Instant,
-    /// The longest ttl that was asked for.
+    /// The longest ttl that was requested.
     ttl: Duration,
     lock_delay: Duration,
-    /// Whether it must be removed from the record, because it may not expire by itself.
+    /// Whether a heartbeat may be extending the claim. If so, it may never expire, and must be
+    /// removed from the record explicitly.
     may_have_heartbeat: bool,
 }
 
 enum Role {
     Place(Box<AcquireRequest>),
-    Hold { mode: LockMode, session: u64 },
+    Hold {
+        mode: LockMode,
+        session: u64,
+    },
+    /// Lost or being released. Changes to the claim cause no more events.
     Released,
 }
 
-/// The clocks and the floor of tokens for a decision.
+/// The inputs of a decision that come from the clocks and the store.
 #[derive(Clone, Copy)]
 pub(super) struct Moment {
     pub(super) now: Instant,
@@ -107,13 +119,13 @@ pub(super) struct Moment {
     pub(super) pace: Duration,
 }
 
-/// The consequences of a draft.
+/// The result of applying a call to a record.
 pub(super) enum Decided<T> {
-    /// It must be made again when these questions are answered.
+    /// The decision must be repeated after these queries are resolved.
     Needs(Vec<HeartbeatQuery>),
-    /// The answer needs no write.
+    /// The call has a result, and leaves the record unchanged.
     Answer(T),
-    /// The answer counts if this record is written.
+    /// The result is valid only once this record has been written.
     Write {
         answer: T,
         record: LockRecord,
@@ -133,12 +145,14 @@ impl Cache {
         }
     }
 
-    /// The record of a key as it was last seen; `None` if it is not known, or being written.
+    /// Returns the last seen record of a key, or `None` if it is not cached or a write is in
+    /// flight.
     pub(super) fn latest(&self, key: &Key) -> Option<Snapshot> {
         self.state().locks.get(key)?.latest.clone()
     }
 
-    /// Drafts a call on a record.
+    /// Applies a call to a copy of the `snapshot`, or to an empty record if there is none, and
+    /// returns what the caller must do next.
     pub(super) fn decide<T>(
         &self,
         key: &Key,
@@ -152,10 +166,12 @@ impl Cache {
             locks, heartbeats, ..
         } = &mut *state;
         let lock = locks.entry(key.clone()).or_default();
+
         let record = known.map(|known| known.record.clone());
         let view = moment.view(&lock.seen, heartbeats);
         let mut draft = RecordUpdate::new(record.unwrap_or_default(), view, (self.random)());
         let answer = act(&mut draft)?;
+
         let needs = draft.take_queries();
         if !needs.is_empty() {
             return Ok(Decided::Needs(needs));
@@ -163,6 +179,7 @@ impl Cache {
         if !draft.is_changed {
             return Ok(Decided::Answer(answer));
         }
+
         let RecordUpdate {
             mut record,
             is_grant,
@@ -172,10 +189,12 @@ impl Cache {
         if record.claims.len() > MAX_CLAIMS {
             return Err(CapacityError::Claims);
         }
+
         key.as_str().clone_into(&mut record.key);
         record.written_ms = moment.wall;
         let written = written.into_iter().map(|id| (id, record.revision));
         lock.seen.record_writes(written, moment.now);
+
         Ok(Decided::Write {
             answer,
             record,
@@ -183,20 +202,24 @@ impl Cache {
         })
     }
 
-    /// Notes that the record is not known: it is about to be written, or was edited.
+    /// Drops the cached record, because it is about to be written or was replaced by an unreadable
+    /// value.
     pub(super) fn invalidate(&self, key: &Key) {
         if let Some(lock) = self.state().locks.get_mut(key) {
             lock.latest = None;
         }
     }
 
-    /// Notes a record that was read or written by a request that was sent at `asked`, as it was at `at`.
+    /// Caches a record that was read or written by a request sent at `sent_at`. The record is known
+    /// to be unchanged since `unchanged_since`.
     pub(super) fn saw(&self, key: &Key, known: Option<Snapshot>, at: Instant, asked: Instant) {
         let now = self.clock.now();
         let mut state = self.state();
         let lock = state.locks.entry(key.clone()).or_default();
-        // This answer is newer than all that was seen before its request, also if its revision is lower: after a restore, or after a
-        // deletion and a write by a process whose clock is behind.
+
+        // The response supersedes everything that was seen before the request was sent, even if its
+        // revision is lower. That happens after a restore, or when a process whose clock is behind
+        // recreates a deleted record.
         if lock.shown < asked {
             lock.latest = None;
         }
@@ -210,7 +233,8 @@ impl Cache {
         }
     }
 
-    /// Notes an attempt before it asks for a place, because the key may be given to it before the answer arrives.
+    /// Registers an attempt before it requests a queue entry, because the key may be handed over to
+    /// it before the response arrives.
     pub(super) fn asks(&self, request: &AcquireRequest) {
         let mut state = self.state();
         state.make_room(&request.key);
@@ -220,11 +244,13 @@ impl Cache {
         }
     }
 
-    /// Notes the answer to an attempt: a hold whose session is returned, or a place.
+    /// Records that an attempt was granted the key. Returns the hold's session number, which stays
+    /// the same if the attempt already was a hold.
     pub(super) fn holds(&self, request: &AcquireRequest, revision: u64) -> u64 {
         let mut state = self.state();
         let next = state.sessions + 1;
         let lock = state.locks.entry(request.key.clone()).or_default();
+
         let session = match lock.take(request.hold) {
             Some(OwnClaim {
                 part: Role::Hold { session, .. },
@@ -232,6 +258,7 @@ impl Cache {
             }) => session,
             _ => next,
         };
+
         let mode = request.mode;
         lock.own.push(OwnClaim {
             id: request.hold,
@@ -242,12 +269,13 @@ impl Cache {
             lock_delay: request.lock_delay,
             ttl: request.ttl.as_duration(),
         });
+
         state.sessions = state.sessions.max(session);
         self.plan(&mut state, &request.key);
         session
     }
 
-    /// Notes that an attempt has a place, or none.
+    /// Records that the key was busy. The attempt stays tracked only if it requested a queue entry.
     pub(super) fn waits(&self, request: &AcquireRequest, revision: u64) {
         let mut state = self.state();
         let lock = state.locks.entry(request.key.clone()).or_default();
@@ -259,7 +287,7 @@ impl Cache {
         self.plan(&mut state, &request.key);
     }
 
-    /// Notes that nothing is left of an attempt, or soon will be.
+    /// Stops tracking an attempt whose claim has been removed or will expire by itself.
     pub(super) fn leaves(&self, key: &Key, hold: HoldId) {
         let mut state = self.state();
         if let Some(lock) = state.locks.get_mut(key) {
@@ -269,12 +297,14 @@ impl Cache {
         self.plan(&mut state, key);
     }
 
-    /// Notes that a hold is lost or about to be released. It stays known until its claim is removed, because a heartbeat may extend it.
+    /// Records that a hold is lost or about to be released. It stays tracked until its claim is
+    /// removed, because a heartbeat may extend it.
     pub(super) fn releases(&self, key: &Key, hold: HoldId) {
         self.change_own(key, hold, |own| own.part = Role::Released);
     }
 
-    /// Notes that a heartbeat may extend a hold from now on. The hold is released when it was not renewed for its ttl and its lock delay.
+    /// Records that a heartbeat may extend a hold from now on. The hold becomes overdue if it is
+    /// not renewed again within its ttl plus its lock delay.
     pub(super) fn renews(&self, key: &Key, hold: HoldId, ttl: Duration) {
         let now = self.clock.now();
         self.change_own(key, hold, |own| {
@@ -284,7 +314,7 @@ impl Cache {
         });
     }
 
-    /// Notes that a hold was written in this revision.
+    /// Records the revision in which a renewal wrote the hold.
     pub(super) fn renewed(&self, key: &Key, hold: HoldId, revision: u64) {
         self.change_own(key, hold, |own| own.revision = own.revision.max(revision));
     }
@@ -296,7 +326,8 @@ impl Cache {
         }
     }
 
-    /// The claims that get no calls any more, and whether a heartbeat may extend each.
+    /// Returns the claims that no longer get calls, each with whether a heartbeat may be extending
+    /// it. They are sorted, so that simulations are deterministic.
     pub(super) fn overdue(&self) -> Vec<(Key, HoldId, bool)> {
         let now = self.clock.now();
         let state = self.state();
@@ -304,22 +335,25 @@ impl Cache {
             let overdue = lock.own.iter().filter(|own| own.until <= now);
             overdue.map(|own| (key.clone(), own.id, own.may_have_heartbeat))
         });
+
         let mut all: Vec<_> = all.collect();
         all.sort_unstable();
         all
     }
 
-    /// Whether this process has a claim or a watch.
+    /// Returns whether this process has a claim, or a watch that is scheduled to start or stop.
     pub(super) fn has_work(&self) -> bool {
         let state = self.state();
         state.watches.next().is_some() || state.locks.values().any(|lock| !lock.own.is_empty())
     }
 
-    /// The ttl of the heartbeat that extends a hold, if its renewal changes nothing else.
+    /// Returns the ttl of the heartbeat that extends a hold, if a beat is all that this renewal
+    /// needs. Returns `None` if the renewal must write the lock record.
     pub(super) fn heartbeat_of(&self, request: &RenewRequest) -> Option<Duration> {
         let state = self.state();
         let lock = state.locks.get(&request.key)?;
         let claim = lock.latest.as_ref()?.record.claim(request.hold)?;
+
         let is_same = !request.needs_new_token
             && !request.is_confirming
             && claim.ttl >= request.ttl.as_duration()
@@ -328,10 +362,11 @@ impl Cache {
             .heartbeats
             .again(claim.heartbeat?, claim.ttl)
             .is_some();
+
         (claim.is_held() && is_same && is_attached).then_some(claim.ttl)
     }
 
-    /// Whether the server has shown the record since `since`.
+    /// Returns whether the record is cached and was received from the server at or after `since`.
     pub(super) fn was_shown(&self, key: &Key, since: Instant) -> bool {
         let state = self.state();
         state
@@ -340,7 +375,7 @@ impl Cache {
             .is_some_and(|lock| lock.latest.is_some() && lock.shown >= since)
     }
 
-    /// The oldest waiter that a hold in this mode blocks, as far as is known.
+    /// Returns the oldest waiter in the cached record that a hold in this mode blocks.
     pub(super) fn wanted(&self, key: &Key, mode: LockMode, moment: Moment) -> Option<RemoteWaiter> {
         let state = self.state();
         let lock = state.locks.get(key)?;
@@ -348,17 +383,19 @@ impl Cache {
         if record.claims.iter().all(Claim::is_held) {
             return None;
         }
+
         let view = moment.view(&lock.seen, &state.heartbeats);
         let draft = RecordUpdate::new(record.clone(), view, 0);
         draft.wanted(mode).map(|(_, wanted)| wanted)
     }
 
-    /// Changes the heartbeats.
+    /// Runs `f` on the heartbeat table while the cache is locked.
     pub(super) fn heartbeats<T>(&self, act: impl FnOnce(&mut HeartbeatTable) -> T) -> T {
         act(&mut self.state().heartbeats)
     }
 
-    /// Notes the heartbeat of another process. If it has stopped, the waiters for its keys ask again.
+    /// Records another process's heartbeat. If the heartbeat has stopped, notifies the local
+    /// waiters for its keys so that they retry.
     pub(super) fn saw_heartbeat(
         &self,
         id: HeartbeatId,
@@ -367,13 +404,15 @@ impl Cache {
         let beat = HeartbeatRecord::parse(&stored.value)?;
         let now = self.clock.now();
         let at = now.saturating_sub(stored.age);
+
         let mut state = self.state();
         state
             .heartbeats
             .saw(id, beat, stored.version.clone(), at, now);
-        let Heartbeat::Stopped { .. } = state.heartbeats.state(id) else {
+        let HeartbeatState::Stopped { .. } = state.heartbeats.state(id) else {
             return Ok(());
         };
+
         let waits_for_it = |lock: &Lock| {
             let claims = lock.latest.iter().flat_map(|known| &known.record.claims);
             let mut heartbeats = claims.filter_map(|claim| claim.heartbeat);
@@ -384,33 +423,36 @@ impl Cache {
         let mut waiting: Vec<Key> = waiting.map(|(key, _)| key.clone()).collect();
         waiting.sort_unstable();
         drop(state);
+
         for key in waiting {
             self.sink.send(BackendEvent::MayBeFree { key });
         }
         Ok(())
     }
 
-    /// Has the heartbeat of a holder watched for a while.
+    /// Watches a holder's heartbeat for a limited time.
     pub(super) fn watch_heartbeat(&self, id: HeartbeatId) {
         let now = self.clock.now();
         let mut state = self.state();
-        // Longer than the pause between two looks of a waiter.
+        // The watch must outlast the interval between two polls of a waiter.
         let until = now.saturating_add(UNUSED * 3);
         if state.watches.want(&RecordName::Heartbeat(id), now, until) {
             self.watches.notify_one();
         }
     }
 
-    /// Plans the watch of a key's record after its use has changed.
+    /// Reschedules the watch on a key's record after this process's claims have changed.
     fn plan(&self, state: &mut Cached, key: &Key) {
         if !self.has_watches {
             return;
         }
+
         let now = self.clock.now();
         let Cached { locks, watches, .. } = state;
         let Some(lock) = locks.get(key) else {
             return;
         };
+
         let name = RecordName::Lock(key.clone());
         let is_urgent = lock.is_used_again || lock.own.iter().any(OwnClaim::is_place);
         let from = if is_urgent {
@@ -418,11 +460,14 @@ impl Cache {
         } else {
             now.saturating_add(HELD)
         };
+        // Watch for as long as there are claims. After that a running watch lingers, and one that
+        // has not started yet is cancelled.
         let until = match (lock.own.is_empty(), watches.is_watched(&name)) {
             (false, _) => NEVER,
             (true, true) => now.saturating_add(UNUSED),
             (true, false) => now,
         };
+
         if watches.want(&name, from, until) {
             self.watches.notify_one();
         }
@@ -440,7 +485,7 @@ impl Cache {
 impl Watcher for Cache {
     async fn next_watch(&self) -> WatchCommand {
         loop {
-            // A notification since the last one is kept, so none is missed.
+            // `Notify` stores a permit, so a notification since the last wait is not missed.
             let changed = self.watches.notified();
             let next = {
                 let mut state = self.state();
@@ -453,6 +498,7 @@ impl Watcher for Cache {
                     None => state.watches.next(),
                 }
             };
+
             match next {
                 Some(at) => tokio::select! {
                     () = self.clock.sleep_until(at) => {}
@@ -468,21 +514,23 @@ impl Watcher for Cache {
             (RecordName::Lock(key), _) => key,
             (RecordName::Heartbeat(id), Some(stored)) if self.is_wanted(name) => {
                 if let Err(error) = self.saw_heartbeat(*id, stored) {
-                    tracing::debug!(%error, "a heartbeat cannot be read");
+                    tracing::debug!(%error, "failed to parse a heartbeat");
                 }
                 return;
             }
             _ => return,
         };
+
         let known = stored
             .map(|stored| Snapshot::parse(key, &stored))
             .transpose();
         let Ok(known) = known else {
-            // The next call reads the record, and reports the error.
+            // Make the waiters retry. Their next call reads the record and reports the error.
             self.invalidate(key);
             self.sink.send(BackendEvent::MayBeFree { key: key.clone() });
             return;
         };
+
         let now = self.clock.now();
         let moment = Moment {
             now,
@@ -513,6 +561,7 @@ impl Watcher for Cache {
 }
 
 impl Snapshot {
+    /// Parses a stored lock record, and verifies that it belongs to `key`.
     pub(super) fn parse(key: &Key, stored: &StoredRecord) -> Result<Self, RecordParseError> {
         let record = LockRecord::parse(&stored.value)?;
         if record.key != key.as_str() {

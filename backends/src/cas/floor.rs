@@ -1,7 +1,8 @@
-//! The floor of tokens on a server that cannot compare two records in one write.
+//! The token floor, for servers that cannot compare two records in one write.
 //!
-//! Each process uses the floor for a limited time after it began to read it. The sweep raises the floor, waits for twice that time, and
-//! only then deletes records. So a process that finds no record knows a floor above the last token of the deleted one.
+//! Each process caches the floor for a limited time, counted from before it sent the read. A sweep
+//! raises the floor, waits for twice that time, and only then deletes records. So a process that
+//! finds a record missing already knows a floor that is at least the deleted record's last token.
 
 use std::time::Duration;
 
@@ -20,7 +21,7 @@ use super::{
 /// The floor as this process last read it.
 pub(crate) struct KnownFloor {
     clock: Clock,
-    /// The token, and until when it may be used.
+    /// The floor, and when this cached value expires.
     known: Mutex<(u64, Instant)>,
 }
 
@@ -32,7 +33,7 @@ impl KnownFloor {
         }
     }
 
-    /// See [`Store::floor`].
+    /// Returns the floor, and reads it again if the cached value has expired. See [`Store::floor`].
     pub(crate) async fn get(&self, store: &impl Store) -> Result<u64, BackendError> {
         let (token, until) = *self.known.lock();
         if self.clock.now() < until {
@@ -41,7 +42,8 @@ impl KnownFloor {
         Ok(self.read(store).await?.0)
     }
 
-    /// Reads it. [`Store::check`] does so often enough that no call for a key has to.
+    /// Reads the floor and its version from the store. [`Store::check`] calls this often enough
+    /// that lock operations do not have to.
     pub(crate) async fn read(
         &self,
         store: &impl Store,
@@ -51,14 +53,16 @@ impl KnownFloor {
         let floor = stored
             .as_ref()
             .map(|stored| FloorRecord::parse(&stored.value))
-            .transpose();
-        let floor = floor.map_err(|why| unreadable(store, &RecordName::Floor, &why))?;
+            .transpose()
+            .map_err(|why| unreadable(store, &RecordName::Floor, &why))?;
+
         let token = floor.map_or(0, |floor| floor.token);
         *self.known.lock() = (token, until);
         Ok((token, stored.map(|stored| stored.version)))
     }
 
-    /// Raises it to `token`, and waits until every process knows that. Answers false if another process wrote it meanwhile.
+    /// Raises the floor to at least `token`, and waits until every process's cached value has
+    /// expired. Returns false if another process wrote the floor concurrently.
     pub(crate) async fn raise(&self, store: &impl Store, token: u64) -> Result<bool, BackendError> {
         let (known, version) = self.read(store).await?;
         if known < token {
@@ -72,11 +76,13 @@ impl KnownFloor {
                 return Ok(false);
             }
         }
+
         self.clock.sleep(validity(store) * 2).await;
         Ok(true)
     }
 }
 
+/// Returns how long a process may use the floor after it started to read it.
 fn validity(store: &impl Store) -> Duration {
     store.unused_after() / 10
 }

@@ -1,4 +1,5 @@
-//! Renewals: by a write of the key's record at first, and then by the beats of this process's heartbeat.
+//! Renews holds. The first renewal writes the key's record, which attaches the hold to this
+//! process's heartbeat. Later renewals only need a beat.
 
 use std::{sync::Arc, time::Duration};
 
@@ -13,7 +14,7 @@ use super::{
     store::{ConditionalWrite, RecordName, Store, WriteResult},
 };
 
-/// The most beats in a ttl. Renewals in between rely on the last one.
+/// The maximum number of beats per ttl. Renewals between two beats rely on the earlier one.
 const BEATS: u32 = 10;
 
 impl<S: Store> CasBackend<S> {
@@ -21,18 +22,23 @@ impl<S: Store> CasBackend<S> {
         &self,
         request: &RenewRequest,
     ) -> Result<RenewResponse, BackendError> {
-        let (key, hold) = (&request.key, request.hold);
+        let key = &request.key;
+        let hold = request.hold;
         let ttl = request.ttl.as_duration();
         let asked = self.now();
+
         if !S::IS_LOCAL {
             self.store.note_ttl(ttl);
-            // Before any write, because one whose answer is lost may attach the hold to the heartbeat.
+            // Record this before any write, because a write whose response is lost may still attach
+            // the hold to the heartbeat.
             self.cache.renews(key, hold, ttl);
             self.read_if_old(request).await?;
+
+            // The heartbeat is checked again after the beat, because it may have been retired in
+            // the meantime, in which case the beat belonged to its successor.
             if let Some(ttl) = self.cache.heartbeat_of(request)
                 && let Some(sent) = self.beat(ttl).await?
-                // The heartbeat may have ended meanwhile, and the beat belong to the next one.
-&& self.cache.heartbeat_of(request).is_some()
+                && self.cache.heartbeat_of(request).is_some()
             {
                 return Ok(RenewResponse::Extended {
                     wanted: self.cache.wanted(key, request.mode, self.moment(0)),
@@ -40,11 +46,14 @@ impl<S: Store> CasBackend<S> {
                     valid_for: Some(ttl.saturating_sub(asked.saturating_since(sent))),
                 });
             }
-            // The record refers to a heartbeat that beats. If this one ended, the next call begins another.
+
+            // The write below can only attach the hold to a heartbeat that is beating. If the first
+            // beat finds the heartbeat retired, the second one starts a new heartbeat.
             if !request.is_confirming && self.beat(ttl).await?.is_none() {
                 self.beat(ttl).await?;
             }
         }
+
         let (renewed, revision) = self.change(key, |draft| draft.renew(request)).await?;
         match renewed {
             RenewResponse::NotOwner if S::IS_LOCAL => self.cache.leaves(key, hold),
@@ -54,8 +63,9 @@ impl<S: Store> CasBackend<S> {
         Ok(renewed)
     }
 
-    /// Reads the record if the server has not shown it for three fifths of the ttl. Somebody may have deleted it, and the watch may
-    /// have missed that.
+    /// Reads the record if it has not been received from the server for three fifths of the ttl.
+    /// Somebody may have deleted it without the watch noticing. With a reliable watch, any cached
+    /// record is recent enough.
     async fn read_if_old(&self, request: &RenewRequest) -> Result<(), BackendError> {
         let name = RecordName::Lock(request.key.clone());
         let since = if self.store.misses_no_change(&name) {
@@ -63,6 +73,7 @@ impl<S: Store> CasBackend<S> {
         } else {
             self.now().saturating_sub(request.ttl.as_duration() / 5 * 3)
         };
+
         if !self.cache.was_shown(&request.key, since) {
             let _turn = self.turn().await;
             self.read(&request.key, &name).await?;
@@ -70,21 +81,27 @@ impl<S: Store> CasBackend<S> {
         Ok(())
     }
 
-    /// Extends all holds that refer to the heartbeat of this process for `ttl`. Answers when the beat was sent; `None` if the heartbeat was
-    /// silent for too long or was stopped, and the holds must be written one by one.
+    /// Extends all holds that refer to this process's heartbeat for `ttl`, and returns when the
+    /// beat was sent. A recent beat is reused.
+    ///
+    /// Returns `None` if the heartbeat was silent for too long or was stopped. Its holds must then
+    /// be written one by one.
     async fn beat(&self, ttl: Duration) -> Result<Option<Instant>, BackendError> {
         let recently = self.now().saturating_sub(ttl / BEATS);
         let gate = Arc::clone(self.beating.lock().entry(ttl).or_default());
         let _turn = gate.lock().await;
+
         let last = self
             .cache
             .heartbeats(|heartbeats| heartbeats.last_beat(ttl));
         if last >= Some(recently) {
             return Ok(last);
         }
+
         let mut is_alive = true;
         while is_alive {
-            let (now, wall) = (self.now(), self.store.wall_clock_ms());
+            let now = self.now();
+            let wall = self.store.wall_clock_ms();
             let random = (self.cache.random)();
             let next = self
                 .cache
@@ -92,6 +109,7 @@ impl<S: Store> CasBackend<S> {
             let Some(next) = next else {
                 return Ok(None);
             };
+
             let name = RecordName::Heartbeat(next.id);
             let put = ConditionalWrite {
                 name: &name,
@@ -110,6 +128,8 @@ impl<S: Store> CasBackend<S> {
                 WriteResult::Found(current) => current,
                 WriteResult::Changed => self.store.read(&name).await?,
             };
+
+            // The write conflicted. Retry if the cause was an earlier beat whose response was lost.
             let found = current.and_then(|stored| {
                 let beat = HeartbeatRecord::parse(&stored.value).ok()?;
                 Some((beat, stored.version))

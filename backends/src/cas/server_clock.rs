@@ -19,13 +19,13 @@ use pawl_lock::{Instant, backend::Finding};
 /// clock is more precise than a `Date` header, which web servers cache for up to a second, and the
 /// order of waiters needs that precision.
 const TOLERANCE_MS: i64 = 1_000;
-/// A larger difference between the clocks is reported.
+/// A larger difference between the local clock and the server's is reported as a finding.
 const MAX_PLAUSIBLE_SKEW: Duration = Duration::from_mins(1);
 
 /// An estimate of the server's wall clock.
 pub(crate) struct ServerClock {
     clock: Clock,
-    /// `None` until the server has shown its clock.
+    /// `None` until a response has included the server's time.
     offset: Mutex<Option<OffsetBounds>>,
 }
 
@@ -45,7 +45,7 @@ struct OffsetBounds {
 }
 
 impl ServerTime {
-    /// A reading in milliseconds since 1970.
+    /// Creates a reading from milliseconds since 1970.
     pub(crate) const fn from_unix_millis(unix_ms: i64) -> Self {
         Self {
             unix_ms,
@@ -71,12 +71,13 @@ impl ServerClock {
         }
     }
 
-    /// The instant to pass to [`Self::observe`] for a request that is about to be sent.
+    /// Returns the instant to pass to [`Self::observe`] for a request that is about to be sent.
     pub(crate) fn start_request(&self) -> Instant {
         self.clock.now()
     }
 
-    /// Records the time in a response that has just arrived, whose request left at `sent`.
+    /// Records the server's time from a response that has just arrived. `sent` is when its request
+    /// was sent.
     pub(crate) fn observe(&self, sent: Instant, time: ServerTime) {
         let measured = OffsetBounds {
             min: time.unix_ms.saturating_sub(millis(self.clock.now())),
@@ -85,8 +86,9 @@ impl ServerClock {
                 .saturating_sub(millis(sent) - time.resolution_ms),
         };
 
-        // Readings that agree narrow the bounds, so one slow response costs no precision. One that
-        // contradicts them means that a clock was set or has drifted, and replaces them.
+        // A reading that agrees with the bounds narrows them, so one slow response costs no
+        // precision. A reading that contradicts them means that a clock has jumped or drifted, and
+        // replaces them.
         let mut offset = self.offset.lock();
         let narrowed = offset.and_then(|known| known.intersection(measured));
         *offset = Some(narrowed.unwrap_or(measured));
@@ -100,21 +102,23 @@ impl ServerClock {
         }
     }
 
-    /// The server's time in milliseconds since 1970, within two seconds and a round trip.
+    /// Returns the server's time in milliseconds since 1970, accurate to two seconds plus a round
+    /// trip.
     ///
-    /// This is the local wall clock if that agrees with the server's, or if the server has not
-    /// shown its clock.
+    /// This is the local wall clock if it agrees with the server's, or if the server's time has not
+    /// been observed yet.
     pub(crate) fn unix_millis(&self) -> i64 {
         self.correct(self.clock.wall().unix_millis())
     }
 
-    /// Whether the local wall clock disagrees with the server's. A store whose responses do not
-    /// show the time then measures it again, because the estimate may have drifted.
+    /// Returns whether the local wall clock disagrees with the server's. In that case a store whose
+    /// responses carry no time measures it again, because the estimate may have drifted.
     pub(crate) fn is_correcting(&self) -> bool {
         !self.correction().is_zero()
     }
 
-    /// A warning if the clocks differ by much. One of them is wrong, and it may be the server's.
+    /// Returns a warning if the clocks differ by more than [`MAX_PLAUSIBLE_SKEW`]. One of them is
+    /// wrong, and it may be the server's.
     pub(crate) fn finding(&self) -> Option<Finding> {
         (self.correction() > MAX_PLAUSIBLE_SKEW).then(|| Finding {
             reason: reasons::CLOCK_IMPLAUSIBLE,
@@ -130,6 +134,7 @@ impl ServerClock {
         Duration::from_millis(self.correct(local).abs_diff(local))
     }
 
+    /// Clamps a local wall time to the range that the server's clock can be in.
     fn correct(&self, local_ms: i64) -> i64 {
         let Some(offset) = *self.offset.lock() else {
             return local_ms;
@@ -160,12 +165,12 @@ mod tests {
 
     const HOUR_MS: i64 = 3_600_000;
 
-    /// A reading of a server whose clock is `ahead_ms` ahead of `clock`.
+    /// Returns a reading of a server whose clock is `ahead_ms` ahead of `clock`.
     fn reading(clock: &Clock, ahead_ms: i64) -> ServerTime {
         ServerTime::from_unix_millis(clock.wall().unix_millis() + ahead_ms)
     }
 
-    /// How far the estimate is from that server's clock.
+    /// Returns how far the estimate is from that server's clock.
     fn error_ms(estimate: &ServerClock, ahead_ms: i64) -> i64 {
         (estimate.unix_millis() - reading(&estimate.clock, ahead_ms).unix_ms).abs()
     }

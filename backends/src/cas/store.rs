@@ -1,4 +1,5 @@
-//! A server that keeps records.
+//! The [`Store`] trait, which abstracts over servers that support compare-and-swap on small
+//! records.
 
 use std::{future::Future, time::Duration};
 
@@ -17,7 +18,7 @@ pub mod kubernetes;
 pub mod memory;
 pub mod zookeeper;
 
-/// The default of [`Store::pace`].
+/// The default value of [`Store::queue_write_interval`].
 pub(super) const PACE: Duration = Duration::from_millis(125);
 
 /// The name of a record within its scope.
@@ -27,18 +28,21 @@ pub enum RecordName {
     Lock(Key),
     /// The highest token that was presented for a key.
     Fence(Key),
-    /// The heartbeat of a process.
+    /// The heartbeat that extends one process's holds with one ttl.
     Heartbeat(HeartbeatId),
-    /// The last deletion of unused records.
+    /// The time of the last sweep of unused records.
     Sweep,
-    /// The highest token of deleted records, where the server cannot compare it with each write.
+    /// The highest token of all deleted records, on servers that cannot check it as part of each
+    /// write.
     Floor,
 }
 
 impl RecordName {
-    /// A name that every server accepts: at most 67 bytes of `[a-z0-9.-]`, such as `report-daily-<hash>`.
+    /// Returns a name that every server accepts: at most 67 bytes of `[a-z0-9.-]`, such as
+    /// `report-daily-<hash>`.
     ///
-    /// It does not identify the key. The record contains the key, so two keys with one hash are refused, not shared.
+    /// Two keys could have the same short name. The record contains the full key, so such a
+    /// collision is an error rather than a shared lock.
     pub(crate) fn short(&self, scope: &Scope) -> String {
         let of_key = |key: &Key| {
             let words = key
@@ -47,9 +51,11 @@ impl RecordName {
             let words: Vec<_> = words.filter(|word| !word.is_empty()).collect();
             let mut shown = words.join("-").to_ascii_lowercase();
             shown.truncate(40);
+
             let name = format!("{}-{}", shown.trim_end_matches('-'), hash(&scope.name(key)));
             name.trim_start_matches('-').to_owned()
         };
+
         match self {
             Self::Lock(key) => of_key(key),
             Self::Fence(key) => format!("fence.{}", of_key(key)),
@@ -59,7 +65,8 @@ impl RecordName {
         }
     }
 
-    /// The lock, fence or heartbeat with this [short](Self::short) name and this value.
+    /// Recovers the name of a lock, a fence or a heartbeat from its [short name](Self::short_name)
+    /// and its stored value. Returns `None` for any other record.
     pub(crate) fn of_short(scope: &Scope, short: &str, value: &[u8]) -> Option<Self> {
         let name = match short.split_once('.') {
             Some(("heartbeat", id)) => Self::Heartbeat(id.parse().ok()?),
@@ -70,7 +77,7 @@ impl RecordName {
     }
 }
 
-/// 80 bits of the SHA-256 of a text, in hexadecimal digits.
+/// Returns the first 80 bits of a string's SHA-256 as 20 hexadecimal digits.
 pub(crate) fn hash(text: &str) -> String {
     let digest = Sha256::digest(text.as_bytes());
     let bits = digest[..10]
@@ -79,25 +86,28 @@ pub(crate) fn hash(text: &str) -> String {
     format!("{bits:020x}")
 }
 
-/// A part of the records of a scope.
+/// One page of the records in a scope.
 #[derive(Default, Debug)]
 pub struct RecordPage {
     pub(crate) records: Vec<(RecordName, StoredRecord)>,
-    /// Where the next page begins, in the store's own notation; `None` after the last one.
+    /// The store-specific cursor of the next page, or `None` if this is the last page.
     pub(crate) next: Option<String>,
 }
 
-/// A record as the server has it.
+/// A record's raw value and version, as read from the server.
 #[derive(Clone, Debug)]
 pub struct StoredRecord {
-    pub(crate) value: Vec<u8>,
-    pub(crate) version: RecordVersion,
-    /// For how long it has been unchanged at least, by the server's clock. Zero if the server has no clock to rely on.
+    /// The encoded record. The store treats it as opaque bytes.
+    pub value: Vec<u8>,
+    /// The version that a [`ConditionalWrite`] must name to replace this value.
+    pub version: RecordVersion,
+    /// A lower bound on how long the record has been unchanged, by the server's clock. Zero if the
+    /// server has no reliable clock.
     pub(crate) age: Duration,
 }
 
 impl StoredRecord {
-    /// A record of a server without a clock to rely on.
+    /// Creates a record of unknown age, for servers without a reliable clock.
     pub(crate) const fn new(value: Vec<u8>, version: RecordVersion) -> Self {
         Self {
             value,
@@ -107,24 +117,27 @@ impl StoredRecord {
     }
 }
 
-/// A write that takes effect only if the record still has its version.
+/// A write that takes effect only if the record still has the expected version.
 #[derive(Debug)]
 pub struct ConditionalWrite<'a> {
     pub(crate) name: &'a RecordName,
     pub(crate) value: Vec<u8>,
-    /// `None` if the record must not exist.
+    /// The expected version, or `None` if the record must not exist yet.
     pub(crate) version: Option<&'a RecordVersion>,
-    /// The value of [`Store::floor`] when the write was decided.
+    /// The value of [`Store::floor`] that the write is based on.
     pub(crate) floor: u64,
-    /// Whether a hold is granted or extended by it.
+    /// Whether the write grants or extends a hold.
     pub(crate) is_grant: bool,
-    /// The record, if it is that of a lock.
+    /// The decoded value, if this is a lock record.
     pub(crate) lock: Option<&'a LockRecord>,
 }
 
 impl<'a> ConditionalWrite<'a> {
-    /// The write of a record that is not that of a lock, and extends no hold.
-    pub(super) const fn of(
+    /// Creates a write that neither grants nor extends a hold.
+    ///
+    /// `version` is the version that the record must still have, or `None` if the record must not
+    /// exist yet. `floor` is the value of [`Store::floor`] that the write is based on.
+    pub const fn of(
         name: &'a RecordName,
         value: Vec<u8>,
         version: Option<&'a RecordVersion>,
@@ -141,23 +154,26 @@ impl<'a> ConditionalWrite<'a> {
     }
 }
 
-/// The outcome of a write that was answered.
+/// The server's response to a [`ConditionalWrite`].
 #[derive(Debug)]
 pub enum WriteResult {
-    /// It took effect.
+    /// The write took effect, and the record now has this version.
     Done(RecordVersion),
-    /// The record has another version, this one, or is gone.
+    /// The write was rejected, and the server returned the current record, or `None` if there is
+    /// none.
     Found(Option<StoredRecord>),
-    /// The record has another version, or the floor has risen.
+    /// The write was rejected because the version has changed or the floor has risen. The caller
+    /// must read the record again.
     Changed,
 }
 
-/// A change of the watched records.
+/// An instruction to start or stop watching a record.
 #[derive(Debug)]
 pub enum WatchCommand {
-    /// Report the changes of this record after this version. Without one, read the record first and report it.
+    /// Report all changes to the record after this version. If there is no version, first read the
+    /// record and report its current value.
     Begin(RecordName, Option<RecordVersion>),
-    /// Report no more changes of it.
+    /// Stop reporting changes to the record.
     End(RecordName),
 }
 
@@ -166,114 +182,186 @@ pub trait Watcher: Sync {
     /// Waits for the next watch to start or stop. Cancel safe.
     fn next_watch(&self) -> impl Future<Output = WatchCommand> + Send;
 
-    /// Reports a record's new value, or `None` if it was deleted. `wall` is [`Store::wall_clock_ms`].
+    /// Reports a record's new value, or `None` if it was deleted. `wall` is
+    /// [`Store::wall_clock_ms`].
     fn changed(&self, name: &RecordName, stored: Option<StoredRecord>, wall: i64);
 
-    /// Reports that all watches ended and changes may have been missed. They are requested again.
+    /// Reports that all watches were lost and changes may have been missed. The watcher then
+    /// requests its watches again.
     fn forget(&self);
 
     /// Reports that a change may have been missed, although the watches continue.
     fn resync(&self);
 
-    /// This process's heartbeats that are being renewed at `now`, each with its ttl.
+    /// Returns this process's heartbeats that are beating at `now`, each with its ttl.
     fn own_heartbeats(&self, now: Instant) -> Vec<(HeartbeatId, Duration)>;
 }
 
-/// A server with small records.
+/// A server that supports compare-and-swap on small records.
 ///
-/// # Rules
+/// A store knows nothing about the lock algorithm. It reads, writes, watches, lists and deletes the
+/// records of one [`Scope`], and the `cas` module builds a [`pawl_lock::Backend`] on top of that.
+///
+/// # Contract
 /// * [`Store::read`] is linearizable.
-/// * A write that was not answered may take effect later, but never on another version. A version never returns within an hour, also if
-///   the record was deleted. If the server reuses versions after a restore, the store ties each
-///   version to the connection that read it, where it has one.
-/// * A write is sent once. A second copy would find the effect of the first, and take it for that of another process.
-/// * Errors say whether the call may have taken effect.
+/// * A write that got no response may still take effect later, but only on the version that it
+///   expected.
+/// * A record's version does not recur within an hour, even if the record is deleted in between. If
+///   the server reuses versions after a restore, a store that has a connection ties each version to
+///   the connection that read it.
+/// * A write is sent only once. A retry would see the effect of the first copy, and mistake it for
+///   a write by another process.
+/// * Every error says whether the call may have taken effect.
+///
+/// # Example
+/// A read-modify-write loop that works on any store, here run on the in-memory one:
+///
+/// ```
+/// use pawl_backends::{ConditionalWrite, RecordName, Scope, Store, WriteResult};
+/// use pawl_backends::memory::MemoryStore;
+/// use pawl_kit::clock::Clock;
+/// use pawl_lock::{BackendError, Key};
+///
+/// /// Appends a byte to a record without losing concurrent updates.
+/// async fn append(store: &impl Store, name: &RecordName, byte: u8) -> Result<(), BackendError> {
+///     loop {
+///         let (mut value, version) = match store.read(name).await? {
+///             Some(record) => (record.value, Some(record.version)),
+///             None => (Vec::new(), None),
+///         };
+///         value.push(byte);
+///
+///         let floor = store.floor().await?;
+///         let write = ConditionalWrite::new(name, value, version.as_ref(), floor);
+///         if let WriteResult::Applied(_) = store.write(write).await? {
+///             return Ok(());
+///         }
+///         // Another process wrote first. Start again from its value.
+///     }
+/// }
+///
+/// # #[tokio::main(flavor = "current_thread")]
+/// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// let store = MemoryStore::new(Clock::system()).scoped(&Scope::with_prefix("example")?);
+/// let name = RecordName::Lock(Key::try_new("report")?);
+///
+/// append(&store, &name, b'a').await?;
+/// let stale = store.read(&name).await?.expect("the record was just written");
+/// append(&store, &name, b'b').await?;
+///
+/// // A write that expects an outdated version has no effect.
+/// let floor = store.floor().await?;
+/// let write = ConditionalWrite::new(&name, b"lost".to_vec(), Some(&stale.version), floor);
+/// assert!(!matches!(store.write(write).await?, WriteResult::Applied(_)));
+///
+/// let current = store.read(&name).await?.expect("the record still exists");
+/// assert_eq!(current.value, b"ab");
+/// # Ok(())
+/// # }
+/// ```
 pub trait Store: Send + Sync + 'static {
-    /// The backend's properties.
+    /// The properties of the backend that is built on this store.
     const PROFILE: BackendProfile;
-    /// Whether the records are in this process. Then each renewal writes the record of its key, instead of a heartbeat, and all changes are
-    /// reported without a watch.
+
+    /// Whether the records live in this process. If so, each renewal writes the key's record
+    /// instead of a heartbeat, and [`Store::watch`] reports all changes without being asked to.
     const IS_LOCAL: bool = false;
-    /// Whether a record that is not known is read before it is written, because a refused write is expensive.
+
+    /// Whether to read an uncached record before writing it, because a rejected write is expensive.
     const READS_FIRST: bool = false;
-    /// How many calls for keys are under way at once. Beats do not count, so that they wait for none of them.
+
+    /// The maximum number of concurrent calls for keys. Beats are exempt, so that they never wait
+    /// behind other calls.
     const MAX_CALLS: usize = 1 << 20;
 
-    /// The pause between two writes of places that a record should have, however many wait.
+    /// Returns the target interval between writes that refresh the queue entries of one record,
+    /// however many waiters it has.
     fn pace(&self) -> Duration {
         PACE
     }
 
-    /// Waits until the server should get a call that no hold depends on.
+    /// Applies the store's rate limit, if it has one. Called before every call that no existing
+    /// hold depends on.
     fn admit(&self) -> impl Future<Output = Result<(), BackendError>> + Send {
         std::future::ready(Ok(()))
     }
 
-    /// Notes a hold with this ttl, which must survive a silent connection.
+    /// Records that a hold with this ttl exists, so that a silent connection is replaced before the
+    /// hold expires.
     fn note_ttl(&self, ttl: Duration) {
         let _ = ttl;
     }
 
-    /// Whether a watch reports each change of this record, or else its own end by [`Watcher::forget`]. Otherwise the record of a hold
-    /// is read now and then.
+    /// Returns whether a watch is certain to report every change to this record, or else to report
+    /// its own failure through [`StoreWatcher::on_watches_lost`]. If not, renewals read the record
+    /// periodically.
     fn misses_no_change(&self, name: &RecordName) -> bool {
         let _ = name;
         false
     }
 
-    /// The command with which an administrator removes a record.
+    /// Returns the command with which an administrator can delete a record, for use in error
+    /// messages.
     fn removal(&self, name: &RecordName) -> String;
 
-    /// Reads a record; `None` if it does not exist.
+    /// Reads a record. Returns `None` if it does not exist.
     fn read(
         &self,
         name: &RecordName,
     ) -> impl Future<Output = Result<Option<StoredRecord>, BackendError>> + Send;
 
-    /// Writes a record.
+    /// Writes a record if it still has the expected version. A conflict is a [`WriteResult`], not
+    /// an error.
     fn write(
         &self,
         put: ConditionalWrite<'_>,
     ) -> impl Future<Output = Result<WriteResult, BackendError>> + Send;
 
-    /// The highest token of deleted records. A write that was decided on a lower one has no effect, or the store
-    /// deletes only what every process knows of ([`super::floor`]).
+    /// Returns the highest token of all deleted records.
+    ///
+    /// The store must either reject writes that are based on a lower floor, or delay each deletion
+    /// until every process knows the new floor (see [`super::floor`]).
     fn floor(&self) -> impl Future<Output = Result<u64, BackendError>> + Send;
 
-    /// The [server's wall clock](super::server_clock) in milliseconds since 1970. It is known once
-    /// [`Store::floor`] or any request has succeeded.
+    /// Returns the [server's wall clock](super::server_clock) in milliseconds since 1970. It is
+    /// known once [`Store::floor`] or any other request has succeeded.
     fn wall_clock_ms(&self) -> i64;
 
-    /// Reports the changes of the records that [`Watcher::next_watch`] names to [`Watcher::changed`]. Ends only when it is dropped.
+    /// Watches the records that [`StoreWatcher::next_command`] asks for, and reports their changes
+    /// to [`StoreWatcher::on_change`]. Runs until the future is dropped.
     fn watch(&self, watcher: &impl Watcher) -> impl Future<Output = ()> + Send;
 
-    /// Reads the first page of the records, or the one that [`RecordPage::next`] names.
+    /// Lists one page of records: the first one, or the one at a cursor from
+    /// [`RecordPage::next_cursor`].
     fn list(
         &self,
         from: Option<String>,
     ) -> impl Future<Output = Result<RecordPage, BackendError>> + Send;
 
-    /// Raises the floor to `floor`, and then deletes the records that still have these versions.
+    /// Raises the floor to `floor`, and then deletes each of the records that still has the given
+    /// version.
     fn delete(
         &self,
         records: Vec<(RecordName, RecordVersion)>,
         floor: u64,
     ) -> impl Future<Output = Result<(), BackendError>> + Send;
 
-    /// How long the record of a free key stays at least.
+    /// Returns how long the record of a free key must go unwritten before a sweep may delete it.
     fn unused_after(&self) -> Duration {
         Duration::from_mins(2)
     }
 
-    /// See [`pawl_lock::Backend::check`].
+    /// Checks the server's health and configuration. See [`pawl_lock::Backend::check`].
     fn check(&self) -> impl Future<Output = Result<Vec<Finding>, BackendError>> + Send {
         std::future::ready(Ok(Vec::new()))
     }
 
-    /// Closes the connections, unless they close by themselves without calls. [`Store::watch`] is dropped until the next call.
+    /// Closes the connections, unless they close by themselves when idle. The future of
+    /// [`Store::watch`] is dropped, and started again with the next call.
     fn disconnect(&self) {}
 
-    /// See [`pawl_lock::Backend::set_ttls`].
+    /// Passes the policy's default and maximum ttl to the store. See
+    /// [`pawl_lock::Backend::set_ttls`].
     fn set_ttls(&self, ttl: Ttl, max_ttl: Ttl) {
         let _ = (ttl, max_ttl);
     }
@@ -292,8 +380,10 @@ mod tests {
             let scope = Scope::with_prefix("s").unwrap();
             let mut record = LockRecord::default();
             record.key = one.to_string();
-            let (one, other) = (RecordName::Lock(one), RecordName::Lock(other).short(&scope));
+            let one = RecordName::Lock(one);
+            let other = RecordName::Lock(other).short(&scope);
             let short = one.short(&scope);
+
             prop_assert!(pawl_crds::is_policy_name(&short), "{short}");
             prop_assert_eq!(RecordName::of_short(&scope, &short, &record.encode()), Some(one));
             prop_assert_eq!(RecordName::of_short(&scope, &other, &record.encode()), None);

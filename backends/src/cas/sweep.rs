@@ -1,7 +1,8 @@
-//! Deletes the records that nobody uses: of free keys without a mark, of processes that ended, and old fences.
+//! Deletes unused records: those of free keys without a mark, the heartbeats of processes that have
+//! exited, and old fences.
 //!
-//! Ages are measured on the [server's clock](super::server_clock). If that is set, records are
-//! deleted early or late. Leases and tokens survive that; fences and marks may not.
+//! Ages are measured on the [server's clock](super::server_clock). If that clock jumps, records are
+//! deleted too early or too late. Leases and tokens survive this, but fences and marks may not.
 
 use std::time::Duration;
 
@@ -19,17 +20,19 @@ use super::{
     store::{ConditionalWrite, RecordName, Store, StoredRecord, WriteResult},
 };
 
-/// How long the record of a silent heartbeat stays: longer than any ttl.
+/// How long a heartbeat's record is kept after its last write. This is longer than any ttl.
 const SILENT: Duration = Duration::from_hours(3);
-/// How long a fence stays after its last use.
+/// How long a fence is kept after its last use.
 const FENCED: Duration = Duration::from_hours(31 * 24);
-/// How long an expired mark stays, in milliseconds. It covers the error of the estimated clocks.
+/// How long a mark is kept after it expires, in milliseconds. This allows for errors in the
+/// estimates of the server's clock.
 const MARK_GRACE_MS: i64 = 60_000;
-/// How many records are collected before they are deleted.
+/// How many unused records are collected before they are deleted together.
 const BATCH: usize = 10_000;
 
 impl<S: Store> CasBackend<S> {
-    /// Sweeps after each half of the time that unused records stay, and a random part. Does not end.
+    /// Sweeps at intervals of half of [`Store::unused_after`], plus up to 50 % jitter. Never
+    /// returns.
     pub(super) async fn keep_swept(&self) {
         loop {
             let pause = self.store.unused_after() / 2;
@@ -37,21 +40,25 @@ impl<S: Store> CasBackend<S> {
             let next = Instant::now() + pause + pause * part / 200;
             let due = *self.next_sweep.lock().await.get_or_insert(next);
             let _is_early = timeout_at(due, self.sweep_now.notified()).await;
+
+            // Holding the mutex tells `disconnect` that a sweep is in progress.
             let mut sweeping = self.next_sweep.lock().await;
             *sweeping = None;
             if let Err(error) = self.sweep_if_due().await {
-                tracing::debug!(%error, "unused records cannot be deleted yet");
+                tracing::debug!(%error, "failed to sweep unused records; will retry");
             }
         }
     }
 
-    /// Sweeps, unless another sidecar did so a short while ago.
+    /// Sweeps, unless another sidecar has done so recently.
     async fn sweep_if_due(&self) -> Result<(), BackendError> {
         let last = self.store.read(&RecordName::Sweep).await?;
-        // A record that cannot be read is left alone.
+
+        // If the sweep record cannot be parsed, leave it alone and do not sweep.
         let is_due = |last: &StoredRecord| {
             SweepRecord::parse(&last.value).is_ok_and(|last| {
-                // A time in the future counts too, or one wrong clock would stop all sweeps.
+                // A time far in the future also makes a sweep due. Otherwise one wrong clock could
+                // stop all sweeps.
                 let distance =
                     Duration::from_millis(self.store.wall_clock_ms().abs_diff(last.written_ms));
                 distance > self.store.unused_after() / 2
@@ -60,6 +67,8 @@ impl<S: Store> CasBackend<S> {
         if !last.as_ref().is_none_or(is_due) {
             return Ok(());
         }
+
+        // Only the sidecar that wins this write sweeps.
         let floor = self.store.floor().await?;
         let put = ConditionalWrite::of(
             &RecordName::Sweep,
@@ -79,7 +88,10 @@ impl<S: Store> CasBackend<S> {
     }
 
     async fn sweep(&self) -> Result<(), BackendError> {
-        let (mut from, mut unused, mut floor) = (None, Vec::new(), 0);
+        let mut from = None;
+        let mut unused = Vec::new();
+        let mut floor = 0;
+
         loop {
             let page = self.store.list(from).await?;
             for (name, stored) in page.records {
@@ -88,6 +100,7 @@ impl<S: Store> CasBackend<S> {
                     floor = floor.max(needed_floor);
                 }
             }
+
             from = page.next;
             if unused.len() >= BATCH || (from.is_none() && !unused.is_empty()) {
                 self.store
@@ -100,32 +113,36 @@ impl<S: Store> CasBackend<S> {
         }
     }
 
-    /// The version of a record that nobody uses, and the floor that its deletion needs.
+    /// If a record is unused, returns its version and the floor that must be stored before it is
+    /// deleted. Also removes expired claims from old lock records.
     async fn unused(
         &self,
         name: &RecordName,
         stored: StoredRecord,
     ) -> Option<(RecordVersion, u64)> {
-        // A record that cannot be read is left alone.
+        // Records that cannot be parsed are left alone.
         match name {
             RecordName::Lock(key) => {
                 let known = Snapshot::parse(key, &stored).ok()?;
                 if !self.is_older(known.record.written_ms, self.store.unused_after()) {
                     return None;
                 }
+
                 if known.record.claims.is_empty() {
                     let is_marked = known
                         .record
                         .is_marked(self.store.wall_clock_ms() - MARK_GRACE_MS);
                     return (!is_marked).then_some((known.version, known.record.floor()));
                 }
-                // Claims may be left of sidecars that ended. They end when they were seen unchanged for their time.
+
+                // The claims may belong to sidecars that have exited. They expire once they have
+                // been seen unchanged for their lifetime, and a later sweep deletes the record.
                 let tidied = self.change(key, |draft| {
                     draft.remove_expired();
                     Ok(())
                 });
                 if let Err(error) = tidied.await {
-                    tracing::debug!(%error, %key, "a record cannot be tidied yet");
+                    tracing::debug!(%error, %key, "failed to remove expired claims; will retry");
                 }
                 None
             }

@@ -1,4 +1,4 @@
-//! The pause between attempts to connect to a server.
+//! The delay between attempts to connect to a server.
 
 use std::{sync::Arc, time::Duration};
 
@@ -7,36 +7,38 @@ use pawl_lock::backend::ErrorCategory;
 use rand::RngExt as _;
 use tokio::time::sleep;
 
-/// Reads a number that changes with any of the policy's secret files.
+/// Returns a fingerprint that changes whenever one of the policy's secret files does.
 pub(crate) type FilesVersion = Arc<dyn Fn() -> Option<Fingerprint> + Send + Sync>;
 
-/// The first bound of the pause.
+/// The upper bound of the delay after the first failure. It doubles with each further failure.
 const FIRST: Duration = Duration::from_millis(50);
-/// The last bound: a server that is reachable again is found within this time.
+/// The cap on that bound. A server that has recovered is noticed within this time.
 pub(crate) const LAST: Duration = Duration::from_secs(1);
-/// The bound while the configuration is at fault, so that a wrong password does not load the server.
+/// The upper bound after a configuration error. It is long, so that retries with a wrong password
+/// do not overload the server.
 const CONFIG: Duration = Duration::from_secs(5);
-/// How often the files are read again during that pause.
+/// How often the secret files are checked for changes during that delay.
 const READ_AGAIN: Duration = Duration::from_millis(250);
-/// The bound after a connection that lived for less than [`LAST`].
+/// The upper bound after a connection that lasted less than [`MAX_DELAY`].
 const SHORT_LIVED: Duration = Duration::from_millis(100);
 
-/// The pause after failure number `failures`, counted from 0.
+/// Returns the delay after a failure. `failures` is the number of consecutive failures before it.
 pub(crate) fn after(failures: u32, category: ErrorCategory) -> Duration {
     if is_configured(category) {
         return CONFIG / 2 + jitter(CONFIG / 2);
     }
+
     let bound = FIRST.saturating_mul(2_u32.saturating_pow(failures.min(16)));
     jitter(bound.min(LAST))
 }
 
-/// The pause after a connection that lived for less than [`LAST`].
+/// Returns the delay after a connection that lasted less than [`MAX_DELAY`].
 pub(crate) fn after_short_life() -> Duration {
     jitter(SHORT_LIVED)
 }
 
-/// Waits until the version of the policy's secret files is not the one that was tried. They may be corrected by then, and leases cannot
-/// wait for the end of the pause. Cancel safe.
+/// Waits until the fingerprint of the policy's secret files differs from `tried`. The change may
+/// have fixed the error, and leases cannot wait for the rest of the backoff. Cancel safe.
 pub(crate) async fn until_changed(
     version: impl Fn() -> Option<Fingerprint>,
     tried: Option<Fingerprint>,
@@ -46,7 +48,7 @@ pub(crate) async fn until_changed(
     }
 }
 
-/// Whether only a change of the configuration helps.
+/// Returns whether errors of this category persist until the configuration changes.
 pub(crate) const fn is_configured(category: ErrorCategory) -> bool {
     matches!(
         category,
@@ -54,7 +56,7 @@ pub(crate) const fn is_configured(category: ErrorCategory) -> bool {
     )
 }
 
-/// Full jitter: a random duration up to the bound.
+/// Returns a random duration up to `bound` ("full jitter").
 fn jitter(bound: Duration) -> Duration {
     bound.mul_f64(rand::rng().random())
 }
@@ -74,10 +76,12 @@ mod tests {
         assert!(longest(0) <= FIRST);
         assert!(longest(3) > FIRST && longest(3) <= FIRST * 8);
         assert!(longest(u32::MAX) <= LAST && longest(u32::MAX) > LAST / 2);
+
         let spread: std::collections::HashSet<Duration> = (0..50)
             .map(|_| after(9, ErrorCategory::Connection))
             .collect();
         assert!(spread.len() > 10);
+
         assert!(after(0, ErrorCategory::Config) >= CONFIG / 2);
         assert!(after(99, ErrorCategory::Tls) <= CONFIG);
     }

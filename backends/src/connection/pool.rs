@@ -1,8 +1,10 @@
-//! Connections to an HTTP server, which a client pools. For a [link](super::link), the client is the connection.
+//! Helpers for HTTP clients that pool their connections. The [connection manager](super::manager)
+//! treats the whole client as one connection.
 //!
-//! A connection carries one request at a time, and TCP detects a dead peer too late. So when a request ends without an answer, all
-//! connections of the same age are discarded: the cause (a proxy, a firewall, a node) usually affects all of them. The same holds for an
-//! error of the server, because its name may lead to other servers.
+//! A pooled connection carries one request at a time, and TCP detects a dead peer too late. So when
+//! a request gets no response, the client is discarded with its whole pool: the cause (a proxy, a
+//! firewall, a node) usually affects all of its connections. A 5xx response also discards the
+//! client, because the host name may resolve to other, healthy servers.
 
 use std::{error::Error, time::Duration};
 
@@ -24,12 +26,15 @@ use tower::BoxError;
 
 use super::manager::OpenConnection;
 
-/// The limit for a request. The calls for keys have shorter ones; background work has only this one.
+/// The timeout of a request. Lock operations have shorter timeouts of their own, but background
+/// work has only this one.
 const MAX_CALL: Duration = Duration::from_secs(10);
-/// The most bytes of an answer. The largest one is a page of a list.
+/// The maximum size of a response body. The largest responses are the pages of a listing.
 const MAX_ANSWER: usize = 32 << 20;
 
-/// Sends a request with the client of a link, and reads the whole answer. The client is left unless it has proven to work.
+/// Drives a `request` that was issued on `client`, and reads the whole response.
+///
+/// The client is discarded if the request fails, times out, is cancelled or gets a 5xx response.
 pub(crate) async fn exchange<C, B, E>(
     client: &OpenConnection<C>,
     sent: impl Future<Output = Result<Response<B>, E>>,
@@ -39,19 +44,21 @@ where
     E: Into<BoxError>,
 {
     let unproven = client.discard_on_drop();
+
     let answer = timeout(MAX_CALL, async {
         let (head, body) = sent.await.map_err(Into::into)?.into_parts();
         let body = Limited::new(body, MAX_ANSWER).collect().await?;
         Ok::<_, BoxError>(Response::from_parts(head, body.to_bytes()))
     });
     let answer = answer.await??;
+
     if !answer.status().is_server_error() {
         unproven.disarm();
     }
     Ok(answer)
 }
 
-/// Opens connections that the kernel probes while they are idle.
+/// Creates a connector with TCP keepalive, so that the kernel probes idle connections.
 pub(crate) fn tcp() -> HttpConnector {
     let mut tcp = HttpConnector::new();
     tcp.enforce_http(false);
@@ -63,7 +70,7 @@ pub(crate) fn tcp() -> HttpConnector {
     tcp
 }
 
-/// Builds a client that keeps some connections for `idle` after their last use.
+/// Returns a builder for clients that keep unused connections open for `idle_timeout`.
 pub(crate) fn builder(idle: Duration) -> legacy::Builder {
     let mut builder = legacy::Client::builder(TokioExecutor::new());
     builder
@@ -73,14 +80,15 @@ pub(crate) fn builder(idle: Duration) -> legacy::Builder {
     builder
 }
 
-/// The error itself and its causes.
+/// Iterates over an error and its chain of sources.
 pub(crate) fn causes<'a>(
     error: &'a (dyn Error + 'static),
 ) -> impl Iterator<Item = &'a (dyn Error + 'static)> {
     std::iter::successors(Some(error), |error| (*error).source())
 }
 
-/// Converts the error of a request to `server` that got no answer. `explain` gives the remedy for a reason of TLS.
+/// Converts the error of a request that got no response from `server`. `explain_tls` maps the
+/// reason of a TLS failure to advice for the user.
 pub(crate) fn unanswered(
     server: &str,
     error: &(dyn Error + 'static),
@@ -93,6 +101,7 @@ pub(crate) fn unanswered(
     } else {
         CallOutcome::Unknown
     };
+
     let cause = causes(error).last().unwrap_or(error);
     let (category, message) = match tls_reason_in(error) {
         Some(reason) => (
@@ -108,5 +117,6 @@ pub(crate) fn unanswered(
             format!("the connection to {server} broke: {cause}"),
         ),
     };
+
     BackendError::new(category, outcome, message)
 }

@@ -1,6 +1,8 @@
-//! Mode Advisory: the session takes an advisory lock for each hold, so that administrators see it in `pg_locks`.
+//! Mirrors holds as advisory locks in Advisory mode, so that administrators can see them in
+//! `pg_locks`.
 //!
-//! It does so in the background, so no answer depends on it. Only this task takes such locks, so it knows which ones the session has.
+//! This runs in the background, and no response depends on it. No other task takes such locks on
+//! the session, so this one always knows which of them the session has.
 
 use std::{collections::HashMap, convert::Infallible, time::Duration};
 
@@ -10,45 +12,65 @@ use tokio::time::{sleep, timeout};
 
 use super::{calls::Call, connection::Connection, key::stored};
 
-/// How long a hold lasts before it is shown. Shorter ones cost no statement.
+/// How long a hold must exist before it is mirrored. Shorter holds cost no extra statement.
 const DELAY: Duration = Duration::from_millis(5);
-/// How often expired holds are looked for, and a lock is tried again that another session has.
+/// How often to check for expired holds, and to retry advisory locks that another session has.
 const AGAIN: Duration = Duration::from_secs(1);
 
-/// Shows the holds, up to the session's share of the server's lock table: a full table would fail the statements of others. Never returns.
+/// Keeps the session's advisory locks in sync with this sidecar's holds. Never returns.
+///
+/// It takes no more locks than the session's share of the server's lock table, because a full table
+/// would make other clients' statements fail.
 pub(super) async fn show_holds(connection: &Connection) {
     loop {
-        // Advisory locks are not rolled back, so any part of a statement that failed or was cancelled may have had its effect.
+        // Start from a known state. Advisory locks are not rolled back, so a statement that failed
+        // or was cancelled may have been partly applied.
         if connection
             .query("SELECT pg_advisory_unlock_all()")
             .await
             .is_ok()
         {
             let Err(error) = follow_holds(connection).await;
-            tracing::debug!(%error, "the holds cannot be shown in pg_locks");
+            tracing::debug!(%error, "failed to mirror holds in pg_locks");
         }
+
         sleep(AGAIN).await;
     }
 }
 
+/// Takes and releases advisory locks as holds come and go, until a statement fails. The session
+/// must have no advisory locks at the start.
 async fn follow_holds(connection: &Connection) -> Result<Infallible, BackendError> {
-    let (common, mut shown) = (&connection.common, HashMap::new());
+    let common = &connection.common;
+    let mut mirrored = HashMap::new();
+
     loop {
         sleep(DELAY).await;
         let now = common.now();
-        let times = (now.saturating_sub(DELAY), now);
-        let changes = common.held.to_show(&shown, connection.max_locks, times);
+        let granted_before = now.saturating_sub(DELAY);
+        let changes = common
+            .held
+            .to_show(&mirrored, connection.max_locks, granted_before, now);
+
         if !changes.is_empty() {
-            let requests = changes.iter().map(|(_, (key, mode), is_shown)| {
-                json!({"key": stored(key), "shared": *mode == LockMode::Shared, "shown": is_shown})
-            });
-            let requests: Value = requests.collect();
-            let done: Vec<bool> = connection.for_all(Call::Show, &requests, &[]).await?;
-            for ((id, hold, is_shown), is_done) in changes.into_iter().zip(done) {
-                shown.remove(&id);
-                shown.extend((is_shown && is_done).then_some((id, hold)));
+            let requests: Value = changes
+                .iter()
+                .map(|(_, (key, mode), should_lock)| {
+                    json!({
+                        "key": stored(key),
+                        "shared": *mode == LockMode::Shared,
+                        "shown": should_lock,
+                    })
+                })
+                .collect();
+            let results: Vec<bool> = connection.for_all(Call::Show, &requests, &[]).await?;
+
+            for ((id, lock, should_lock), succeeded) in changes.into_iter().zip(results) {
+                mirrored.remove(&id);
+                mirrored.extend((should_lock && succeeded).then_some((id, lock)));
             }
         }
+
         let _changed = timeout(AGAIN, common.held.changed.notified()).await;
     }
 }

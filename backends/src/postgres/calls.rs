@@ -1,4 +1,4 @@
-//! The calls of the SQL functions, and their answers.
+//! Builds the calls to the SQL functions, and parses their responses.
 
 use std::time::Duration;
 
@@ -22,11 +22,13 @@ use super::{
     key::{read_owner, stored, stored_owner},
 };
 
-/// A statement. The files in `schema/` describe its parameters and its answer.
+/// A call to one of the SQL functions. The files in `schema/` document the parameters and
+/// responses.
 #[derive(Clone, Copy)]
 pub(super) enum Call {
+    /// Tries the fast path for an uncontended key, and falls back to the general function.
     Acquire,
-    /// For an attempt whose key is probably not free, or concerns others.
+    /// Skips the fast path, for an attempt whose key is probably held or contended.
     AcquireAny,
     AcquireAll,
     Release,
@@ -45,36 +47,45 @@ pub(super) enum Call {
 }
 
 impl Call {
+    /// The number of variants. `Purge` must remain the last one.
     pub(super) const COUNT: usize = Self::Purge as usize + 1;
 
-    /// The expression that it selects, and the condition that sets how it commits.
+    /// Returns the expression to select, and the `WHERE` condition that sets whether the
+    /// transaction commits durably.
     pub(super) fn sql(self, mode: PostgresMode) -> (String, String) {
         const FREE: &str = "$1, $2, $3::uuid, $4, $5, $6, $7, $8";
-        let any = format!("acquire_any({FREE}, $9, $10, $11, $12, $13)");
-        let is_row = mode == PostgresMode::Row;
-        // A crash that loses a release keeps the key locked until the hold expires, which the quiet time of the next epoch includes.
-        // An abandonment is durable, because the call that it refuses may arrive after a crash.
+        let acquire_any = format!("acquire_any({FREE}, $9, $10, $11, $12, $13)");
+        let is_row_mode = mode == PostgresMode::Row;
+
+        // A release does not have to be durable. If a crash loses it, the key stays locked until
+        // the hold expires, which is within the recovery pause of the next epoch. Abandoning an
+        // attempt must be durable, because the call that its tombstone rejects may arrive after a
+        // crash.
         let (call, is_durable) = match self {
-            Self::Acquire => (&*format!("acquire_free({FREE}), \"pawl\".{any}"), is_row),
-            Self::AcquireAny => (&*any, is_row),
-            Self::AcquireAll => ("acquire_locks($1, $2::json, $3, $4)", is_row),
+            Self::Acquire => (
+                &*format!("acquire_free({FREE}), \"pawl\".{acquire_any}"),
+                is_row_mode,
+            ),
+            Self::AcquireAny => (&*acquire_any, is_row_mode),
+            Self::AcquireAll => ("acquire_locks($1, $2::json, $3, $4)", is_row_mode),
             Self::Release => ("release_lock($1, $2, $3::uuid)", false),
             Self::ReleaseAll => ("release_locks($1, $2::json)", false),
             Self::ReleaseAndAcquire => (
                 &*format!("release_and_acquire({FREE}, $9, $10, $11, $12, $13, $14::uuid)"),
-                is_row,
+                is_row_mode,
             ),
             Self::Rest => ("rest_lock($1, $2, $3::uuid, $4)", false),
             Self::Mark => ("mark_run($1, $2, $3::uuid, $4, $5)", true),
             Self::Abandon => ("abandon_lock($1, $2, $3::uuid, $4)", true),
-            Self::Beat => ("beat($1, $2, $3)", is_row),
-            Self::Renew => ("renew_locks($1, $2::json, $3)", is_row),
+            Self::Beat => ("beat($1, $2, $3)", is_row_mode),
+            Self::Renew => ("renew_locks($1, $2::json, $3)", is_row_mode),
             Self::Fence => ("fence($1, $2, $3)", true),
             Self::Inspect => ("inspect($1, $2)", false),
             Self::Show => ("show_holds($1, $2::json)", false),
             Self::AllowTtl => ("allow_ttl($1, $2)", false),
             Self::Purge => ("purge($1)", false),
         };
+
         (
             format!("coalesce(\"pawl\".{call})"),
             format!("\"pawl\".commit_as({is_durable})"),
@@ -82,10 +93,11 @@ impl Call {
     }
 }
 
-/// A request for a hold, and the latest instant at which it may be granted.
+/// An acquire request, together with the latest instant at which it may be granted.
 ///
-/// The instant is set before the request waits for anything, such as a connection. The tombstone of an abandoned attempt lasts longer.
-/// So a call that is sent late, for example by a process that was suspended, is refused.
+/// That instant is fixed before the request waits for anything, such as a connection, and the
+/// tombstone of an abandoned attempt outlasts it. The server therefore rejects a call that is sent
+/// late, for example by a process that was suspended.
 #[derive(Clone)]
 pub(super) struct Timed {
     pub(super) request: AcquireRequest,
@@ -100,42 +112,52 @@ impl Timed {
         }
     }
 
-    /// Whether `acquire_free` may grant it.
+    /// Returns whether this is the first request of an exclusive attempt. Only such a request may
+    /// take the fast path, the SQL function `acquire_free`.
     pub(super) fn is_first_exclusive(&self) -> bool {
-        let has_asked = self
+        let is_follow_up = self
             .request
             .queue_entry
-            .is_some_and(|place| place.sequence > 0);
-        self.request.mode == LockMode::Exclusive && !has_asked
+            .is_some_and(|entry| entry.sequence > 0);
+        self.request.mode == LockMode::Exclusive && !is_follow_up
     }
 }
 
-/// The answer to an acquire or a renewal.
+/// The server's response to an acquire or a renewal.
 #[derive(Deserialize)]
 pub(super) struct Verdict {
     pub(super) error: Option<Refused>,
     token: Option<u64>,
-    /// The token before it; 0 if there was none.
+    /// The token of the key's previous grant, or 0 if there was none.
     before: Option<u64>,
+    /// The heartbeat that the hold is attached to after a renewal.
     pub(super) heartbeat: Option<Heartbeat>,
-    /// Whether the oldest waiter wants a shared hold, and its age in milliseconds.
+    /// The oldest waiter that the hold blocks, as `(is_shared, age_ms)`.
     wanted: Option<(bool, u64)>,
     holder: Option<ShownHolder>,
+    /// The number of queue entries ahead of this attempt.
     ahead: Option<u32>,
     retry_ms: Option<u64>,
+    /// The server's clock during the call, in microseconds since the Unix epoch.
     now_us: Option<i64>,
 }
 
+/// Why the server rejected an acquire or a renewal.
 #[derive(Clone, Copy, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub(super) enum Refused {
+    /// The acquire arrived after its deadline, or after its attempt was abandoned.
     Late,
+    /// Another key has the same hash.
     Collision,
+    /// Another transaction has locked a row that the renewal must update.
     Locked,
+    /// The hold to renew has expired or no longer exists.
     Ended,
 }
 
-/// The arguments of the SQL function `holder`.
+/// A holder as the SQL function `holder` encodes it: `(owner, is_shared, token, held_ms,
+/// remaining_ms, may_be_idle)`.
 #[derive(Deserialize)]
 struct ShownHolder(String, bool, u64, u64, u64, bool);
 
@@ -146,9 +168,9 @@ impl Verdict {
     }
 
     pub(super) fn wanted(&self) -> Option<RemoteWaiter> {
-        self.wanted.map(|(is_shared, age)| RemoteWaiter {
+        self.wanted.map(|(is_shared, age_ms)| RemoteWaiter {
             mode: mode(is_shared),
-            age: Duration::from_millis(age),
+            age: Duration::from_millis(age_ms),
         })
     }
 
@@ -177,13 +199,13 @@ impl Verdict {
 
 impl ShownHolder {
     fn read(self) -> Result<Holder, Failure> {
-        let Self(owner, is_shared, token, held_ms, left_ms, may_be_idle) = self;
+        let Self(owner, is_shared, token, held_ms, remaining_ms, may_be_idle) = self;
         Ok(Holder {
             owner: read_owner(&owner).ok_or(Failure::Protocol("an owner"))?,
             mode: mode(is_shared),
             token: BackendToken::try_new(token).ok(),
             held_for: Some(Duration::from_millis(held_ms)),
-            expires_in: Some(Duration::from_millis(left_ms)),
+            expires_in: Some(Duration::from_millis(remaining_ms)),
             may_be_idle,
         })
     }
@@ -196,82 +218,102 @@ impl Connection {
         } else {
             Call::AcquireAny
         };
-        let sent = self.common.now();
-        let verdict = self.request_hold(call, attempt, None).await?;
-        self.acquired(verdict, sent)
+
+        let sent_at = self.common.now();
+        let response = self.request_hold(call, attempt, None).await?;
+        self.acquired(response, sent_at)
     }
 
-    /// Requests exclusive holds of free keys. Those without an answer must be requested alone.
+    /// Requests exclusive holds of several free keys in one statement. An attempt whose response is
+    /// `None` must be sent again individually.
     pub(super) async fn acquire_all(
         &self,
         attempts: &[Timed],
     ) -> Result<Vec<Option<AcquireResponse>>, BackendError> {
         let requests = attempts.iter().map(|Timed { request, .. }| {
             json!({
-                "key": stored(&request.key), "hold": request.hold.to_string(), "ttl_ms": request.ttl.as_millis(),
-                "idle": request.may_idle, "owner": stored_owner(&request.owner),
+                "key": stored(&request.key),
+                "hold": request.hold.to_string(),
+                "ttl_ms": request.ttl.as_millis(),
+                "idle": request.may_idle,
+                "owner": stored_owner(&request.owner),
             })
         });
-        // That of the first attempt to end. If it is too late, all are requested alone, and only that one is refused.
-        let first = attempts.iter().map(|attempt| attempt.not_after).min();
-        let not_after = first.map_or(0, |first| self.server_clock.at(first));
-        let more: [Param<'_>; 2] = [(&self.channel, Type::TEXT), (&not_after, Type::INT8)];
-        let (sent, requests) = (self.common.now(), requests.collect());
-        let verdicts: Vec<Option<Verdict>> =
-            self.for_all(Call::AcquireAll, &requests, &more).await?;
-        let read = |verdict: Option<_>| {
-            verdict
-                .map(|verdict| self.acquired(verdict, sent))
+
+        // Use the batch's earliest deadline. If it has passed, all attempts are retried
+        // individually, and only the late ones are rejected.
+        let earliest = attempts.iter().map(|attempt| attempt.not_after).min();
+        let not_after = earliest.map_or(0, |earliest| self.server_clock.at(earliest));
+        let extra_params: [Param<'_>; 2] = [(&self.channel, Type::TEXT), (&not_after, Type::INT8)];
+
+        let sent_at = self.common.now();
+        let requests = requests.collect();
+        let responses: Vec<Option<Verdict>> = self
+            .for_all(Call::AcquireAll, &requests, &extra_params)
+            .await?;
+
+        let parse = |response: Option<_>| {
+            response
+                .map(|response| self.acquired(response, sent_at))
                 .transpose()
         };
-        verdicts.into_iter().map(read).collect()
+        responses.into_iter().map(parse).collect()
     }
 
-    /// Releases a hold, and makes the next attempt for the same key in the same step.
+    /// Releases a hold. If `next` is given, that acquire of the same key is part of the same
+    /// statement.
     pub(super) async fn release(
         &self,
         request: &ReleaseRequest,
         next: Option<&Timed>,
     ) -> Result<ReleaseResponse, BackendError> {
-        let (sent, hold) = (self.common.now(), request.hold.to_string());
+        let sent_at = self.common.now();
+        let hold = request.hold.to_string();
+
         let Some(next) = next else {
-            let more: [Param<'_>; 2] = [
+            let extra_params: [Param<'_>; 2] = [
                 (&hold, Type::TEXT),
                 (&millis(request.remaining_min_hold), Type::INT8),
             ];
-            let (call, more) = if request.remaining_min_hold.is_zero() {
-                (Call::Release, &more[..1])
+            let (call, extra_params) = if request.remaining_min_hold.is_zero() {
+                (Call::Release, &extra_params[..1])
             } else {
-                (Call::Rest, &more[..])
+                (Call::Rest, &extra_params[..])
             };
-            let was_owner = self.for_key(call, &request.key, more).await?;
+            let was_owner = self.for_key(call, &request.key, extra_params).await?;
             return Ok(ReleaseResponse {
                 was_owner,
                 next: None,
             });
         };
-        let both = self.request_hold(Call::ReleaseAndAcquire, next, Some(&hold));
-        let (was_owner, verdict) = both.await?;
-        let next = Some(self.acquired(verdict, sent)?);
+
+        let (was_owner, response) = self
+            .request_hold(Call::ReleaseAndAcquire, next, Some(&hold))
+            .await?;
+
+        let next = Some(self.acquired(response, sent_at)?);
         Ok(ReleaseResponse { was_owner, next })
     }
 
-    /// Releases exclusive holds. Those without an answer must be released alone.
+    /// Releases several exclusive holds in one statement, and returns for each whether it was still
+    /// valid. A hold whose result is `None` must be released individually.
     pub(super) async fn release_all(
         &self,
         requests: &[ReleaseRequest],
     ) -> Result<Vec<Option<bool>>, BackendError> {
         let requests = requests
             .iter()
-            .map(|request| json!({"key": stored(&request.key), "hold": request.hold.to_string()}));
-        let requests = requests.collect();
+            .map(|request| json!({"key": stored(&request.key), "hold": request.hold.to_string()}))
+            .collect();
         self.for_all(Call::ReleaseAll, &requests, &[]).await
     }
 
     pub(super) async fn abandon(&self, request: &AbandonRequest) -> Result<(), BackendError> {
-        let (hold, ttl) = (request.hold.to_string(), i64::from(request.ttl.as_millis()));
-        let more: [Param<'_>; 2] = [(&hold, Type::TEXT), (&ttl, Type::INT8)];
-        self.for_key(Call::Abandon, &request.key, &more).await
+        let hold = request.hold.to_string();
+        let ttl_ms = i64::from(request.ttl.as_millis());
+        let extra_params: [Param<'_>; 2] = [(&hold, Type::TEXT), (&ttl_ms, Type::INT8)];
+        self.for_key(Call::Abandon, &request.key, &extra_params)
+            .await
     }
 
     pub(super) async fn fence(
@@ -279,9 +321,10 @@ impl Connection {
         key: &Key,
         token: FencingToken,
     ) -> Result<FenceResult, BackendError> {
-        let shown = token.get().cast_signed();
-        let more: [Param<'_>; 1] = [(&shown, Type::INT8)];
-        match FencingToken::try_new(self.for_key(Call::Fence, key, &more).await?) {
+        let presented = token.get().cast_signed();
+        let extra_params: [Param<'_>; 1] = [(&presented, Type::INT8)];
+
+        match FencingToken::try_new(self.for_key(Call::Fence, key, &extra_params).await?) {
             Ok(highest) if highest == token => Ok(FenceResult::Newest),
             Ok(highest) => Ok(FenceResult::Stale { highest }),
             Err(_) => Err(self.common.fail(Failure::Protocol("a fence's token"))),
@@ -293,68 +336,76 @@ impl Connection {
         key: &Key,
         new: Option<NewMark>,
     ) -> Result<Option<Mark>, BackendError> {
-        let more: [Param<'_>; 3] = [
+        let extra_params: [Param<'_>; 3] = [
             (&new.map(|new| new.hold.to_string()), Type::TEXT),
             (&new.map(|new| new.token.get().cast_signed()), Type::INT8),
             (&new.map(|new| millis(new.keep)), Type::INT8),
         ];
-        let Some((token, age)): Option<(u64, u64)> = self.for_key(Call::Mark, key, &more).await?
+        let Some((token, age_ms)): Option<(u64, u64)> =
+            self.for_key(Call::Mark, key, &extra_params).await?
         else {
             return Ok(None);
         };
+
         let token = FencingToken::try_new(token);
         Ok(Some(Mark {
             token: token.map_err(|_| self.common.fail(Failure::Protocol("a mark's token")))?,
-            age: Duration::from_millis(age),
+            age: Duration::from_millis(age_ms),
         }))
     }
 
     pub(super) async fn inspect(&self, key: &Key) -> Result<KeyInspection, BackendError> {
         let (waiters, holders): (u32, Vec<_>) = self.for_key(Call::Inspect, key, &[]).await?;
+
         let holders: Result<_, _> = holders.into_iter().map(ShownHolder::read).collect();
-        let holders = holders.map_err(|failure| self.common.fail(failure))?;
+        let holders = holders.map_err(|error| self.common.fail(error))?;
         Ok(KeyInspection { holders, waiters })
     }
 
-    /// Makes a call whose first parameters are the scope and requests for several keys.
+    /// Calls a function whose first two parameters are the scope and a JSON array of requests.
     pub(super) async fn for_all<T: DeserializeOwned>(
         &self,
         call: Call,
         requests: &Value,
-        more: &[Param<'_>],
+        extra_params: &[Param<'_>],
     ) -> Result<T, BackendError> {
-        self.in_scope(call, &requests.to_string(), more).await
+        self.in_scope(call, &requests.to_string(), extra_params)
+            .await
     }
 
-    /// Makes a call whose first parameters are the scope and a key.
+    /// Calls a function whose first two parameters are the scope and a key.
     async fn for_key<T: DeserializeOwned>(
         &self,
         call: Call,
         key: &Key,
-        more: &[Param<'_>],
+        extra_params: &[Param<'_>],
     ) -> Result<T, BackendError> {
-        self.in_scope(call, &stored(key), more).await
+        self.in_scope(call, &stored(key), extra_params).await
     }
 
+    /// Calls a function whose first two parameters are the scope and `target`, which is an encoded
+    /// key or a batch of requests.
     async fn in_scope<T: DeserializeOwned>(
         &self,
         call: Call,
-        second: &str,
-        more: &[Param<'_>],
+        target: &str,
+        extra_params: &[Param<'_>],
     ) -> Result<T, BackendError> {
         let scope = self.common.config.scope.as_str();
-        let first: [Param<'_>; 2] = [(&scope, Type::TEXT), (&second, Type::TEXT)];
-        self.call(call, &[&first, more].concat()).await
+        let leading_params: [Param<'_>; 2] = [(&scope, Type::TEXT), (&target, Type::TEXT)];
+        self.call(call, &[&leading_params, extra_params].concat())
+            .await
     }
 
-    /// Sends an acquire, alone or after the release of another hold.
+    /// Sends an acquire. `released` is the hold that [`SqlCall::ReleaseAndAcquire`] releases first,
+    /// and must be `None` for the other calls.
     async fn request_hold<T: DeserializeOwned>(
         &self,
         call: Call,
         Timed { request, not_after }: &Timed,
         released: Option<&str>,
     ) -> Result<T, BackendError> {
-        let all: [Param<'_>; 12] = [
+        let all_params: [Param<'_>; 12] = [
             (&request.hold.to_string(), Type::TEXT),
             (&i64::from(request.ttl.as_millis()), Type::INT8),
             (&request.may_idle, Type::BOOL),
@@ -364,26 +415,35 @@ impl Connection {
             (&(request.mode == LockMode::Shared), Type::BOOL),
             (&(request.order == QueueOrder::Fifo), Type::BOOL),
             (
-                &request.queue_entry.map(|place| millis(place.age)),
+                &request.queue_entry.map(|entry| millis(entry.age)),
                 Type::INT8,
             ),
             (
-                &request.queue_entry.map(|place| millis(place.ttl)),
+                &request.queue_entry.map(|entry| millis(entry.ttl)),
                 Type::INT8,
             ),
             (&millis(request.lock_delay), Type::INT8),
             (&released, Type::TEXT),
         ];
-        let used = &all[..all.len() - usize::from(released.is_none())];
-        self.for_key(call, &request.key, used).await
+
+        // The last parameter exists only if there is a hold to release.
+        let params = &all_params[..all_params.len() - usize::from(released.is_none())];
+        self.for_key(call, &request.key, params).await
     }
 
-    fn acquired(&self, verdict: Verdict, sent: Instant) -> Result<AcquireResponse, BackendError> {
-        if let Some(server_us) = verdict.now_us {
-            self.server_clock.hear(server_us, sent);
+    /// Updates the estimate of the server's clock from a response, and converts the response.
+    fn acquired(
+        &self,
+        response: Verdict,
+        sent_at: Instant,
+    ) -> Result<AcquireResponse, BackendError> {
+        if let Some(server_us) = response.now_us {
+            self.server_clock.hear(server_us, sent_at);
         }
-        let acquired = verdict.acquired(self.number);
-        acquired.map_err(|failure| self.common.fail(failure))
+
+        response
+            .acquired(self.number)
+            .map_err(|error| self.common.fail(error))
     }
 }
 

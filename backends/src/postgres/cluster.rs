@@ -1,14 +1,17 @@
-//! Several servers in a URL: they must be one cluster, and its primary serves.
+//! Finds the primary when the URL lists several servers, which must all belong to one cluster.
 //!
-//! Drivers take the first server that accepts writes. That is not enough for a lock, because a former primary that was started
-//! again accepts writes too, and so does a server of another cluster. So each connect asks all servers for the identifier of
-//! their cluster and for their timeline. A promotion begins a new timeline, so the primary is the writable server on the newest
-//! one. The newest timeline is remembered, so that a former primary is also refused while the new one is down.
+//! Drivers simply pick the first server that accepts writes. That is not safe for locks, because a
+//! restarted former primary accepts writes too, and so does a server of a different cluster. Each
+//! connect therefore queries all servers for their cluster identifier and their timeline. A
+//! promotion starts a new timeline, so the primary is the writable server on the newest one. That
+//! timeline is remembered, so a former primary is refused even while the new one is down.
 //!
-//! A connection outlives a promotion if the former primary does. So the periodic check connects anew, also if the URL names one server,
-//! and closes the connections to a former primary. The pause after a promotion is longer than the time between two checks.
+//! If the former primary survives a promotion, so do the connections to it. The periodic health
+//! check therefore opens new connections, even if the URL lists only one server, and discards any
+//! connection to a former primary. The recovery pause after a promotion is longer than the interval
+//! between two checks.
 //!
-//! The first call at a new primary begins a new epoch: see `schema/epochs.sql`.
+//! The first call to a new primary starts a new epoch (see `schema/epochs.sql`).
 
 use std::{sync::Arc, time::Duration};
 
@@ -26,43 +29,51 @@ use super::{
     history::{History, Member},
 };
 
-/// How long the other servers may take to answer after the first one that accepts writes, and after the first one that does
-/// not. Both are shorter than a connect may take as a whole.
+/// How long to wait for the remaining servers once a writable one has responded. Both grace periods
+/// are shorter than the timeout of the whole dial.
 const AFTER_PRIMARY: Duration = Duration::from_millis(500);
+/// How long to wait for the remaining servers once a read-only one has responded.
 const AFTER_STANDBY: Duration = Duration::from_secs(2);
 
+/// The result of connecting to one server and querying its role.
 struct Reached {
+    /// The server's position in the URL.
     server: usize,
     result: Result<(Member, Connected), Failure>,
 }
 
-/// Connects to the server of the URL, or to the primary if the URL names several servers.
+/// Connects to the server in the URL, or to the primary if the URL lists several.
 pub(super) async fn connect(common: &Common) -> Result<Connected, Failure> {
     if let [_] = common.config.endpoint.servers() {
         return connect_to(common, 0).await;
     }
-    let (mut failure, mut met) = (None, Vec::new());
-    for answer in ask(common).await {
-        match answer.result {
-            Ok(member) => met.push(member),
-            Err(error) => failure = failure.or(Some(error)),
+
+    let mut first_error = None;
+    let mut reachable = Vec::new();
+    for report in ask(common).await {
+        match report.result {
+            Ok(member) => reachable.push(member),
+            Err(error) => first_error = first_error.or(Some(error)),
         }
     }
-    if let (true, Some(failure)) = (met.is_empty(), failure) {
-        return Err(failure);
+    if let (true, Some(error)) = (reachable.is_empty(), first_error) {
+        return Err(error);
     }
-    let members: Vec<Member> = met.iter().map(|(member, _)| *member).collect();
+
+    let members: Vec<Member> = reachable.iter().map(|(member, _)| *member).collect();
     let primary = common.history.find_primary(&members)?;
-    Ok(met.swap_remove(primary).1)
+    let (_, connection) = reachable.swap_remove(primary);
+    Ok(connection)
 }
 
 async fn connect_to(common: &Common, server: usize) -> Result<Connected, Failure> {
     connect::connect(common, &common.config.endpoint.servers()[server]).await
 }
 
-/// Asks all servers, each over a new connection. The slowest are left out once a faster one answered.
+/// Queries all servers concurrently, each over a new connection. The first successful response
+/// starts a grace period, and servers that miss it are left out.
 async fn ask(common: &Common) -> Vec<Reached> {
-    let mut asked: FuturesUnordered<_> = (0..common.config.endpoint.servers().len())
+    let mut pending: FuturesUnordered<_> = (0..common.config.endpoint.servers().len())
         .map(|server| async move {
             Reached {
                 server,
@@ -70,37 +81,39 @@ async fn ask(common: &Common) -> Vec<Reached> {
             }
         })
         .collect();
-    let mut answers = Vec::with_capacity(asked.len());
-    let mut until: Option<Instant> = None;
+
+    let mut reports = Vec::with_capacity(pending.len());
+    let mut deadline: Option<Instant> = None;
     loop {
-        let next = match until {
-            None => asked.next().await,
-            Some(until) => timeout_at(until, asked.next()).await.unwrap_or(None),
+        let next = match deadline {
+            None => pending.next().await,
+            Some(deadline) => timeout_at(deadline, pending.next()).await.unwrap_or(None),
         };
-        let Some(answer) = next else {
-            return answers;
+        let Some(report) = next else {
+            return reports;
         };
-        if let Ok((member, _)) = &answer.result {
-            let patience = if member.is_writable {
+
+        if let Ok((member, _)) = &report.result {
+            let grace_period = if member.is_writable {
                 AFTER_PRIMARY
             } else {
                 AFTER_STANDBY
             };
-            let end = Instant::now() + patience;
-            until = Some(until.map_or(end, |until| until.min(end)));
+            let grace_end = Instant::now() + grace_period;
+            deadline = Some(deadline.map_or(grace_end, |deadline| deadline.min(grace_end)));
         }
-        answers.push(answer);
+        reports.push(report);
     }
 }
 
 async fn meet(common: &Common, server: usize) -> Result<(Member, Connected), Failure> {
-    let connected = connect_to(common, server).await?;
-    let rows = connected.client.query_typed(MEMBER, &[]).await?;
-    Ok((read_member(&rows)?, connected))
+    let connection = connect_to(common, server).await?;
+    let rows = connection.client.query_typed(MEMBER, &[]).await?;
+    Ok((read_member(&rows)?, connection))
 }
 
-/// A server's report about itself. A standby knows its timeline by its last restart point, and by its connection to the primary if
-/// the role may see that.
+/// Selects the fields of a [`ClusterMember`]. A standby takes its timeline from its last restart
+/// point, or from its connection to the primary if that is newer and the role is allowed to see it.
 const MEMBER: &str = "SELECT (SELECT system_identifier FROM pg_control_system()), \
      CASE WHEN pg_is_in_recovery() \
           THEN greatest((SELECT timeline_id FROM pg_control_checkpoint()), \
@@ -119,50 +132,57 @@ fn read_member(rows: &[Row]) -> Result<Member, Failure> {
     })
 }
 
-/// Asks all servers again, over new connections, and closes the connections to a primary that was replaced.
+/// Queries all servers over new connections, and discards those of `connections` that lead to a
+/// former primary. Returns findings for unreachable servers and for a split cluster.
 pub(super) async fn check(common: &Common, connections: &[Arc<Connection>]) -> Vec<Finding> {
     let servers = common.config.endpoint.servers();
-    let (mut members, mut findings) = (Vec::new(), Vec::new());
+
+    let mut members = Vec::new();
+    let mut findings = Vec::new();
     for Reached { server, result } in ask(common).await {
         match result {
             Ok((member, _)) => members.push(member),
-            Err(failure) if servers.len() > 1 => findings.push(Finding {
+            Err(error) if servers.len() > 1 => findings.push(Finding {
                 reason: reasons::NODES_DOWN,
                 is_fatal: false,
                 message: format!(
-                    "the server {} cannot take over from the primary: {failure}",
+                    "the server {} cannot take over from the primary: {error}",
                     servers[server]
                 ),
             }),
-            // Only calls decide whether a single server is down.
+            // If there is only one server, failing calls already report that it is down.
             Err(_) => {}
         }
     }
-    // A single name may be given to another cluster on purpose, so it is compared with the connections alone.
-    let single = History::default();
+
+    // A single host name may deliberately be pointed at a different cluster. So ignore what was
+    // seen earlier, and only compare its current server with the open connections.
+    let empty_history = History::default();
     let history = match servers {
-        [_] => &single,
+        [_] => &empty_history,
         _ => &common.history,
     };
     match history.find_primary(&members) {
         Ok(_) | Err(Refusal::Replaced { .. }) => {}
         Err(Refusal::NoPrimary) => return findings,
-        Err(refusal) => {
-            findings.push(split(true, refusal.to_string()));
+        Err(error) => {
+            findings.push(split(true, error.to_string()));
             return findings;
         }
     }
+
     for connection in connections {
         let rows = connection.query(MEMBER).await.unwrap_or_default();
         let Ok(member) = read_member(&rows) else {
             continue;
         };
         if history.is_replaced(member) {
-            // The next connect finds the primary, or says why there is none.
+            // The next dial finds the new primary, or reports why there is none.
             connection.discard();
             members.push(member);
         }
     }
+
     if members
         .iter()
         .any(|member| member.is_writable && history.is_replaced(*member))
@@ -171,6 +191,7 @@ pub(super) async fn check(common: &Common, connections: &[Arc<Connection>]) -> V
                        it, or make it a standby of the new primary";
         findings.push(split(false, message.to_owned()));
     }
+
     findings
 }
 

@@ -1,4 +1,4 @@
-//! The configuration of the backend.
+//! The configuration of the Postgres backend.
 
 use std::{error::Error as StdError, fmt, path::Path, sync::Arc};
 
@@ -8,59 +8,66 @@ use pawl_lock::Ttl;
 use super::Endpoint;
 use crate::{Scope, connection::backoff::FilesVersion};
 
-/// The configuration of a [`super::Postgres`].
+/// The configuration of a [`Postgres`](super::Postgres) backend.
 #[derive(Clone)]
 pub struct PostgresConfig {
-    /// The server, or the servers of one cluster, and the database.
+    /// The database, and the server or cluster that hosts it.
     pub endpoint: Endpoint,
     /// How holds are stored.
     pub mode: PostgresMode,
-    /// The schema of the tables.
+    /// The schema that contains Pawl's tables and functions.
     pub schema: SchemaName,
-    /// Separates the keys of this policy from those of others.
+    /// Separates this policy's keys from those of other policies.
     pub scope: Scope,
-    /// The sidecar's name, shown in `pg_stat_activity` as `pawl/<identity>`.
+    /// The sidecar's name, which appears in `pg_stat_activity` as `pawl/<identity>`.
     pub identity: String,
-    /// The policy's ttl. A silent connection is replaced after a fraction of it, or of a shorter ttl in use.
+    /// The policy's default ttl. An unresponsive connection is replaced after a fraction of this,
+    /// or of the shortest ttl in use if that is shorter.
     pub ttl: Ttl,
-    /// The policy's longest ttl: nothing is granted for this long after a server may have lost a hold.
+    /// The policy's maximum ttl. It determines how long nothing is granted after a promotion or a
+    /// restore, in which the server may have lost holds.
     pub max_ttl: Ttl,
-    /// Read at every connect, so that a rotated password is used.
+    /// Supplies the credentials. It is called for every connection, so that a rotated password
+    /// takes effect.
     pub credentials: CredentialsSource,
-    /// The TLS configuration, read at every connect; `None` for plain text. There is no fallback to plain text.
+    /// Supplies the TLS configuration for every connection, or is `None` to connect without TLS. A
+    /// TLS connection never falls back to plain text.
     pub tls: Option<TlsSource>,
-    /// The version of the policy's secret files. While the login or a certificate is refused, another version causes the next attempt
-    /// at once.
+    /// Returns a fingerprint of the policy's secret files. While the server rejects the login or a
+    /// certificate, a change to these files triggers an immediate reconnect.
     pub files: FilesVersion,
-    /// The clock for lock decisions.
+    /// The clock on which local deadlines are measured.
     pub clock: Clock,
 }
 
-/// Why a file could not be used. Its text contains no secret.
+/// Why a credentials or TLS file could not be used. The message must not contain a secret.
 pub type SourceError = Box<dyn StdError + Send + Sync>;
 
 /// Reads the user name and the password.
 pub type CredentialsSource = Arc<dyn Fn() -> Result<Credentials, SourceError> + Send + Sync>;
 
-/// Reads the TLS configuration: authorities and client certificate.
+/// Reads the TLS configuration: the trusted certificate authorities and the client certificate.
 pub type TlsSource = Arc<dyn Fn() -> Result<rustls::ClientConfig, SourceError> + Send + Sync>;
 
 /// How holds are stored.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum PostgresMode {
-    /// As rows that expire by the server's clock, and as advisory locks of one pinned session. Calls do not wait for the server's
-    /// disk. Needs a direct connection to the server, without a pooler.
+    /// Holds are rows that expire by the server's clock, and are mirrored as advisory locks of one
+    /// session. Grants do not wait for the server's disk. Requires a direct connection to the
+    /// server, without a pooler.
     Advisory,
-    /// As rows alone, written to the server's disk before a call is answered. Works through a transaction pooler.
+    /// Holds are only rows, and are flushed to the server's disk before they are granted. Works
+    /// through a transaction pooler.
     Row,
 }
 
-/// A user name and a password. Either may be missing (client certificates, trust). `Debug` shows neither.
+/// A user name and a password. Either may be absent, as with client certificates or `trust`
+/// authentication. The `Debug` output omits both.
 #[derive(Clone, Default)]
 pub struct Credentials {
-    /// The role. Absent: the URL's user.
+    /// The role to log in as. Defaults to the user in the URL.
     pub username: Option<String>,
-    /// The password.
+    /// The role's password, if the server requires one.
     pub password: Option<String>,
 }
 
@@ -70,11 +77,12 @@ impl fmt::Debug for Credentials {
     }
 }
 
-/// The name of the schema that Pawl's tables are in: 1 to 63 bytes of `[a-z0-9_]`, not starting with a digit or `pg_`.
+/// The name of the schema that contains Pawl's tables. It consists of 1 to 63 bytes of `[a-z0-9_]`,
+/// and does not start with a digit or `pg_`.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct SchemaName(String);
 
-/// The error for a text that is not a [`SchemaName`].
+/// The error for a string that is not a valid [`SchemaName`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 #[error(
     "a schema's name has 1 to 63 bytes of [a-z0-9_] and starts with neither a digit nor \"pg_\""
@@ -82,29 +90,31 @@ pub struct SchemaName(String);
 pub struct InvalidSchemaName;
 
 impl SchemaName {
-    /// Checks a name.
+    /// Validates a schema name.
     ///
     /// # Errors
-    /// [`InvalidSchemaName`].
+    /// Returns [`InvalidSchemaName`] if the name breaks the rules of [`SchemaName`].
     pub fn try_new(name: &str) -> Result<Self, InvalidSchemaName> {
-        let is_allowed = name
+        let has_valid_chars = name
             .bytes()
             .all(|byte| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'_');
-        let is_free = !name.starts_with("pg_") && !name.starts_with(|c: char| c.is_ascii_digit());
-        if (1..=63).contains(&name.len()) && is_allowed && is_free {
+        let has_valid_start =
+            !name.starts_with("pg_") && !name.starts_with(|c: char| c.is_ascii_digit());
+
+        if (1..=63).contains(&name.len()) && has_valid_chars && has_valid_start {
             Ok(Self(name.to_owned()))
         } else {
             Err(InvalidSchemaName)
         }
     }
 
-    /// The name as SQL writes it.
+    /// Returns the name as a quoted SQL identifier.
     pub fn quoted(&self) -> String {
-        // The alphabet contains no quote.
+        // A valid name contains no quotes, so nothing needs escaping.
         format!("\"{}\"", self.0)
     }
 
-    /// The text.
+    /// Returns the name without quotes.
     pub fn as_str(&self) -> &str {
         &self.0
     }
@@ -116,10 +126,11 @@ impl Default for SchemaName {
     }
 }
 
-/// Reads a file with a single value, without the line break at its end.
+/// Reads a file that contains a single value, and strips trailing line breaks.
 ///
 /// # Errors
-/// If the file cannot be read or is not text. Names the file, not its content.
+/// Fails if the file cannot be read or is not UTF-8. The error includes the path, but never the
+/// content.
 pub fn read_value(path: &Path) -> Result<String, SourceError> {
     let text = std::fs::read_to_string(path)
         .map_err(|error| format!("{}: {}", path.display(), error.kind()))?;
@@ -132,10 +143,11 @@ mod tests {
 
     #[test]
     fn a_schema_name_needs_no_escape() {
-        for good in ["pawl", "_x", "a1_b"] {
-            assert_eq!(SchemaName::try_new(good).unwrap().as_str(), good);
+        for valid in ["pawl", "_x", "a1_b"] {
+            assert_eq!(SchemaName::try_new(valid).unwrap().as_str(), valid);
         }
-        for bad in [
+
+        for invalid in [
             "",
             "Pawl",
             "1a",
@@ -145,7 +157,11 @@ mod tests {
             "ä",
             &"x".repeat(64),
         ] {
-            assert_eq!(SchemaName::try_new(bad), Err(InvalidSchemaName), "{bad:?}");
+            assert_eq!(
+                SchemaName::try_new(invalid),
+                Err(InvalidSchemaName),
+                "{invalid:?}"
+            );
         }
     }
 

@@ -1,4 +1,4 @@
-//! Connects to one server, and runs the connection.
+//! Connects to a single server, and drives the connection.
 
 use std::{future::poll_fn, sync::Arc};
 
@@ -17,17 +17,21 @@ use super::{
 };
 use crate::{hint, sink::EventSink};
 
-/// A connection whose user is authenticated.
+/// An authenticated connection whose session has not been set up yet.
 pub(super) struct Connected {
     pub(super) client: Client,
-    /// The task that reads and writes it until it ends.
+    /// The task that performs the connection's I/O until it closes.
     pub(super) driver: JoinSet<()>,
 }
 
+/// Connects and authenticates to `server`, with freshly read credentials and TLS files.
 pub(super) async fn connect(common: &Common, server: &Server) -> Result<Connected, Failure> {
-    let (config, events) = (&common.config, Arc::clone(&common.events));
+    let config = &common.config;
+    let events = Arc::clone(&common.events);
     let credentials = (config.credentials)().map_err(Failure::Credentials)?;
-    let (has_tls, ttl) = (config.tls.is_some(), common.shortest_ttl());
+
+    let has_tls = config.tls.is_some();
+    let ttl = common.shortest_ttl();
     let mut options = config
         .endpoint
         .driver(server, &config.identity, has_tls, ttl);
@@ -36,6 +40,7 @@ pub(super) async fn connect(common: &Common, server: &Server) -> Result<Connecte
     if let Some(password) = credentials.password {
         options.password(password);
     }
+
     let mut driver = JoinSet::new();
     let client = match &config.tls {
         None => {
@@ -50,10 +55,11 @@ pub(super) async fn connect(common: &Common, server: &Server) -> Result<Connecte
             client
         }
     };
+
     Ok(Connected { client, driver })
 }
 
-/// Reads and writes a connection until it ends, and forwards the server's notifications.
+/// Performs a connection's I/O until it closes, and forwards the server's notifications as events.
 async fn drive<S, T>(mut connection: Connection<S, T>, events: Arc<EventSink>)
 where
     S: AsyncRead + AsyncWrite + Unpin,
@@ -69,17 +75,19 @@ where
             Ok(_) => {}
             Err(error) => {
                 let error = Failure::Server(error);
-                return tracing::warn!(%error, "the connection to postgres ended");
+                return tracing::warn!(%error, "lost the connection to postgres");
             }
         }
     }
 }
 
-/// The settings of a session. They must not be sent to a pooler, which would pass them on to other clients.
+/// Returns the `SET` statements for a new session. They must not be sent through a pooler, which
+/// would leak the settings to other clients.
 pub(super) fn settings(server_version: i64, common: &Common) -> String {
-    let silent_ms = tcp_silence(common.shortest_ttl()).as_millis();
-    let max_ttl = common.max_ttl_ms();
-    let idle = (silent_ms / 1000).saturating_sub(2).max(1);
+    let tcp_timeout_ms = tcp_silence(common.shortest_ttl()).as_millis();
+    let max_ttl_ms = common.max_ttl_ms();
+    let keepalive_idle_secs = (tcp_timeout_ms / 1000).saturating_sub(2).max(1);
+
     let mut sql = format!(
         "SET search_path = pg_catalog, pg_temp; \
          SET default_transaction_isolation = 'read committed'; \
@@ -87,14 +95,15 @@ pub(super) fn settings(server_version: i64, common: &Common) -> String {
          SET lock_timeout = '2s'; \
          SET idle_in_transaction_session_timeout = '10s'; \
          SET jit = off; \
-         SET pawl.max_ttl = {max_ttl}; \
-         SET tcp_user_timeout = {silent_ms}; \
-         SET tcp_keepalives_idle = {idle}; \
+         SET pawl.max_ttl = {max_ttl_ms}; \
+         SET tcp_user_timeout = {tcp_timeout_ms}; \
+         SET tcp_keepalives_idle = {keepalive_idle_secs}; \
          SET tcp_keepalives_interval = 1; \
          SET tcp_keepalives_count = 3;"
     );
+
     if server_version >= 140_000 {
-        // A session that only has locks is idle on purpose.
+        // A session that only holds advisory locks is idle on purpose, and must not be closed.
         sql.push_str(" SET idle_session_timeout = 0;");
     }
     sql

@@ -1,4 +1,4 @@
-//! One connection, and how calls use it.
+//! An established session, and how calls are sent over it.
 
 use std::{
     error::Error,
@@ -26,35 +26,42 @@ use super::{
 };
 use crate::connection::manager::OpenConnection;
 
+/// A [`Session`] together with the connection manager's tracking of its health.
 pub(super) type Connection = OpenConnection<Session>;
 
-/// A connection that is ready for calls.
+/// A connection that has been checked and set up, and is ready for calls.
 pub(super) struct Session {
     pub(super) common: Arc<Common>,
     pub(super) client: Arc<Client>,
-    /// Its number in mode Advisory, where its end is reported; otherwise 0.
+    /// The id under which the loss of this session is reported in Advisory mode. It is 0 in Row
+    /// mode, which has no sessions to lose.
     pub(super) number: u64,
     /// Whether there is a pooler between the sidecar and the server.
     pub(super) is_pooled: bool,
-    /// The sidecar's channel. A pooler forwards no notifications: there the prefix `-` keeps the server from sending any.
+    /// The sidecar's notification channel. A pooler does not forward notifications, so behind one
+    /// the name is prefixed with `-`, which tells the SQL functions not to send any.
     pub(super) channel: String,
-    /// Its share of the server's lock table.
+    /// The maximum number of advisory locks to take, which is this session's share of the server's
+    /// lock table.
     pub(super) max_locks: usize,
     pub(super) server_clock: ServerClock,
-    /// The session's `lock_timeout` in milliseconds, once a call has set it.
+    /// The session's current `lock_timeout` in milliseconds, or 0 until a call has set it.
     lock_timeout: AtomicU64,
+    /// The prepared statements, indexed by [`SqlCall`].
     statements: Mutex<[Option<Statement>; Call::COUNT]>,
-    /// Limits calls through a pooler to one at a time.
+    /// Allows only one call at a time through a pooler.
     ///
-    /// If a client disconnects with several calls under way, PgBouncer before 1.21 gives its server connection to the next client
-    /// while answers are outstanding, and that client reads them as its own. So there is never a second call, and a cancelled call is
-    /// still awaited.
+    /// If a client disconnects with several calls in flight, PgBouncer before 1.21 hands the server
+    /// connection to the next client while responses are still outstanding, and that client
+    /// mistakes them for its own. So a second call is never sent early, and even a cancelled call
+    /// is driven to completion.
     turn: Arc<tokio::sync::Mutex<()>>,
-    /// The driver, and the call through a pooler that is under way.
+    /// The connection's I/O task, and the call that is in flight through a pooler, if any.
     tasks: Mutex<JoinSet<()>>,
 }
 
-/// Whether a prepared statement is invalid: "cached plan must not change result type", or it was discarded.
+/// Returns whether the error means that a prepared statement is no longer valid: either "cached
+/// plan must not change result type", or the statement was discarded.
 fn is_outdated(error: &tokio_postgres::Error) -> bool {
     error.code().is_some_and(|code| {
         [
@@ -65,7 +72,8 @@ fn is_outdated(error: &tokio_postgres::Error) -> bool {
     })
 }
 
-/// An encoded parameter, which owns its value.
+/// A parameter that is already encoded, so that it can be moved into a spawned task. `None` is
+/// SQL's `NULL`.
 #[derive(Debug)]
 struct Encoded(Option<BytesMut>);
 
@@ -74,6 +82,7 @@ impl ToSql for Encoded {
         let Some(bytes) = &self.0 else {
             return Ok(IsNull::Yes);
         };
+
         out.extend_from_slice(bytes);
         Ok(IsNull::No)
     }
@@ -90,28 +99,31 @@ fn encode((value, r#type): &Param<'_>) -> Result<(Encoded, Type), Failure> {
     let is_null = value
         .to_sql_checked(r#type, &mut bytes)
         .map_err(|_| Failure::Protocol("a parameter of another type"))?;
+
     let value = matches!(is_null, IsNull::No).then_some(bytes);
     Ok((Encoded(value), r#type.clone()))
 }
 
-/// A parameter of a call.
+/// The value and SQL type of a statement parameter.
 pub(super) type Param<'a> = (&'a (dyn ToSql + Sync), Type);
 
 impl Session {
-    /// A session that cancels `left` when its connection ends.
+    /// Creates a session that cancels `closed` when its connection closes.
     pub(super) fn new(
         common: Arc<Common>,
         Connected { client, mut driver }: Connected,
-        left: &CancellationToken,
+        closed: &CancellationToken,
         is_pooled: bool,
         max_locks: usize,
         server_clock: ServerClock,
     ) -> Self {
-        let (mut tasks, left) = (JoinSet::new(), left.clone());
+        let mut tasks = JoinSet::new();
+        let closed = closed.clone();
         tasks.spawn(async move {
             driver.join_next().await;
-            left.cancel();
+            closed.cancel();
         });
+
         Self {
             client: Arc::new(client),
             number: 0,
@@ -127,7 +139,8 @@ impl Session {
         }
     }
 
-    /// Puts it into use. Notifications may have been lost before.
+    /// Puts the session into service. Emits a resync event, because notifications may have been
+    /// missed while there was no connection.
     pub(super) fn begin(mut self) -> Self {
         if self.common.config.mode == PostgresMode::Advisory {
             self.number = self.common.sessions.fetch_add(1, Ordering::Relaxed) + 1;
@@ -136,15 +149,19 @@ impl Session {
         self
     }
 
-    /// Records the policy's longest ttl, and returns the rest of the quiet time in milliseconds.
+    /// Records the policy's maximum ttl at the server. Returns the remaining recovery pause in
+    /// milliseconds.
     pub(super) async fn allow_ttl(&self) -> Result<u64, Failure> {
-        let (max_ttl, made) = (self.common.max_ttl_ms(), *self.common.made_us.lock());
-        let params: [Param<'_>; 2] = [(&max_ttl, Type::INT8), (&made, Type::INT8)];
-        let (quiet_ms, made) = self.answer(Call::AllowTtl, &params).await?;
-        *self.common.made_us.lock() = Some(made);
-        Ok(quiet_ms)
+        let max_ttl_ms = self.common.max_ttl_ms();
+        let known_created_us = *self.common.made_us.lock();
+        let params: [Param<'_>; 2] = [(&max_ttl_ms, Type::INT8), (&known_created_us, Type::INT8)];
+
+        let (recovery_pause_ms, created_us) = self.answer(Call::AllowTtl, &params).await?;
+        *self.common.made_us.lock() = Some(created_us);
+        Ok(recovery_pause_ms)
     }
 
+    /// Sends a call, and parses the JSON that the SQL function returns.
     async fn answer<T: DeserializeOwned>(
         &self,
         call: Call,
@@ -153,85 +170,100 @@ impl Session {
         let rows = if self.is_pooled {
             Box::pin(self.pooled(call, params)).await?
         } else {
-            tokio::join!(biased; self.limit_waits(), self.direct(call, params)).1?
+            let ((), rows) = tokio::join!(biased; self.limit_waits(), self.direct(call, params));
+            rows?
         };
-        let text = rows.first().and_then(|row| row.try_get(0).ok());
-        let answer = text.and_then(|text| serde_json::from_str(text).ok());
-        answer.ok_or(Failure::Protocol("not the JSON of Pawl's functions"))
+
+        let json = rows.first().and_then(|row| row.try_get(0).ok());
+        let response = json.and_then(|json| serde_json::from_str(json).ok());
+        response.ok_or(Failure::Protocol("not the JSON of Pawl's functions"))
     }
 
     fn lock_wait_ms(&self) -> u64 {
         u64::try_from(self.common.lock_wait().as_millis()).unwrap_or(u64::MAX)
     }
 
-    /// Limits how long the next calls wait for a locked row. The server gets the limit together with the next call, and only if it changed.
+    /// Updates the session's `lock_timeout` if it has changed. The statement is pipelined with the
+    /// next call, so it costs no extra round trip.
     async fn limit_waits(&self) {
-        let wait = self.lock_wait_ms();
-        if self.lock_timeout.swap(wait, Ordering::Relaxed) != wait {
-            let limit = format!("SET lock_timeout = {wait}");
-            // It can fail only with the connection, which the call reports.
-            let _limited = Box::pin(self.client.batch_execute(&limit)).await;
+        let timeout_ms = self.lock_wait_ms();
+        if self.lock_timeout.swap(timeout_ms, Ordering::Relaxed) != timeout_ms {
+            let sql = format!("SET lock_timeout = {timeout_ms}");
+            // This can only fail if the connection does, and the call itself reports that.
+            let _result = Box::pin(self.client.batch_execute(&sql)).await;
         }
     }
 
-    /// The statement of a call, with further columns and conditions.
+    /// Builds the statement for a call, with `columns` appended to its select list and `conditions`
+    /// to its `WHERE` clause.
     fn sql(&self, call: Call, columns: &str, conditions: &str) -> String {
         let config = &self.common.config;
-        let (answer, commit) = call.sql(config.mode);
-        let sql = format!("SELECT {answer}{columns} WHERE {commit}{conditions}");
+        let (expression, commit_mode) = call.sql(config.mode);
+        let sql = format!("SELECT {expression}{columns} WHERE {commit_mode}{conditions}");
         sql.replace("\"pawl\"", &config.schema.quoted())
     }
 
-    /// Makes a call with a prepared statement.
+    /// Sends a call over a direct connection, using a prepared statement if there is one.
     async fn direct(&self, call: Call, params: &[Param<'_>]) -> Result<Vec<Row>, Failure> {
         let prepared = self.statements.lock()[call as usize].clone();
         if let Some(statement) = prepared {
             let values: Vec<_> = params.iter().map(|(value, _)| *value).collect();
             match self.client.query(&statement, &values).await {
-                // The functions were replaced, or the session's statements were discarded: the call had no effect.
+                // The functions were replaced, or the session's statements were discarded. The call
+                // had no effect, so it is sent again below.
                 Err(error) if is_outdated(&error) => {}
                 rows => return Ok(rows?),
             }
         }
-        // The call is sent unprepared, together with the preparation, so that it needs no further round trip.
+
+        // Send the call unprepared, and prepare it for next time in the same round trip.
         let sql = self.sql(call, "", "");
         let types: Vec<Type> = params.iter().map(|(_, r#type)| r#type.clone()).collect();
-        let both = futures::future::join(
+        let query_and_prepare = futures::future::join(
             self.client.query_typed(&sql, params),
             self.client.prepare_typed(&sql, &types),
         );
-        let (rows, statement) = Box::pin(both).await;
+        let (rows, statement) = Box::pin(query_and_prepare).await;
         self.statements.lock()[call as usize] = statement.ok();
         Ok(rows?)
     }
 
-    /// Makes a call through a pooler, with an unnamed statement, because each transaction may use another server connection. The answer
-    /// carries the random number of its call, so that an answer to another client of the pooler is not taken for a lock.
+    /// Sends a call through a pooler.
     ///
-    /// The condition applies the settings to this transaction. The server checks it before it makes the call.
+    /// Each transaction may run on a different server connection, so the statement is unnamed and
+    /// applies the settings itself. It does that in its `WHERE` clause, which the server evaluates
+    /// before it calls the function.
+    ///
+    /// The response echoes a random nonce, so that a response meant for another client of the
+    /// pooler is never mistaken for a grant.
     async fn pooled(&self, call: Call, params: &[Param<'_>]) -> Result<Vec<Row>, Failure> {
-        let turn = Arc::clone(&self.turn).lock_owned().await;
-        let number: i64 = rand::random();
+        let permit = Arc::clone(&self.turn).lock_owned().await;
+
+        let nonce: i64 = rand::random();
         let settings = format!(
             " AND pg_catalog.concat(pg_catalog.set_config('search_path', 'pg_catalog, pg_temp', true), \
              pg_catalog.set_config('lock_timeout', '{}', true), pg_catalog.set_config('pawl.max_ttl', '{}', true)) IS NOT NULL",
             self.lock_wait_ms(),
             self.common.max_ttl_ms()
         );
-        let sql = self.sql(call, &format!(", '{number}'::int8"), &settings);
+        let sql = self.sql(call, &format!(", '{nonce}'::int8"), &settings);
+
         let params = params.iter().map(encode).collect::<Result<Vec<_>, _>>()?;
-        let (client, (answer, answered)) = (Arc::clone(&self.client), oneshot::channel());
+        let client = Arc::clone(&self.client);
+        let (sender, receiver) = oneshot::channel();
+
         self.run(async move {
-            let _turn = turn;
+            let _permit = permit;
             let params: Vec<Param<'_>> = params
                 .iter()
                 .map(|(value, r#type)| (value as _, r#type.clone()))
                 .collect();
-            // The caller may have been cancelled.
-            let _left = answer.send(client.query_typed(&sql, &params).await);
+            // Sending fails if the caller was cancelled.
+            let _sent = sender.send(client.query_typed(&sql, &params).await);
         });
-        let rows = answered.await.map_err(|_| Failure::Gone)??;
-        let is_ours = |row: &Row| row.try_get(1).is_ok_and(|to: i64| to == number);
+
+        let rows = receiver.await.map_err(|_| Failure::Gone)??;
+        let is_ours = |row: &Row| row.try_get(1).is_ok_and(|echoed: i64| echoed == nonce);
         if rows.iter().all(is_ours) {
             Ok(rows)
         } else {
@@ -239,7 +271,8 @@ impl Session {
         }
     }
 
-    /// Runs a call until it is answered or the connection is dropped, also after its caller was cancelled.
+    /// Spawns a call, so that it runs until it completes or the session is dropped, even if its
+    /// caller is cancelled.
     fn run(&self, call: impl Future<Output = ()> + Send + 'static) {
         let mut tasks = self.tasks.lock();
         while tasks.try_join_next().is_some() {}
@@ -258,9 +291,10 @@ impl Drop for Session {
 }
 
 impl Connection {
-    /// Makes a call in one round trip, and reads its answer.
+    /// Sends a call and parses its response, in one round trip.
     ///
-    /// Cancel safety: a call that was sent is still made after its future is dropped.
+    /// Cancel safety: once the call has been sent, the server executes it even if this future is
+    /// dropped.
     pub(super) async fn call<T: DeserializeOwned>(
         &self,
         call: Call,
@@ -272,26 +306,27 @@ impl Connection {
     /// Runs a statement without parameters.
     pub(super) async fn query(&self, sql: &str) -> Result<Vec<Row>, BackendError> {
         let rows = async {
-            let _turn = self.turn.lock().await;
+            let _permit = self.turn.lock().await;
             Ok(self.client.query_typed(sql, &[]).await?)
         };
         self.finish(rows).await
     }
 
-    /// Waits for an answer, and leaves the connection if that is of no more use.
+    /// Awaits a response, and discards the connection if the error shows that it is unusable.
     pub(super) async fn finish<T>(
         &self,
-        answer: impl Future<Output = Result<T, Failure>>,
+        response: impl Future<Output = Result<T, Failure>>,
     ) -> Result<T, BackendError> {
         if self.client.is_closed() {
             self.discard();
             return Err(self.common.fail(Failure::Gone));
         }
-        self.awaits(answer).await.map_err(|failure| {
-            if failure.is_end() {
+
+        self.awaits(response).await.map_err(|error| {
+            if error.is_end() {
                 self.discard();
             }
-            self.common.fail(failure)
+            self.common.fail(error)
         })
     }
 }

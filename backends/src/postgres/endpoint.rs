@@ -1,4 +1,4 @@
-//! The address of a database: one server, the servers of one cluster, or a Unix socket.
+//! The address of a database: a single server, several servers of one cluster, or a Unix socket.
 
 use std::{fmt, time::Duration};
 
@@ -10,8 +10,8 @@ use tokio_postgres::{
 /// How long a TCP connect to one address may take.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// A database and where it is: `postgres://[user@]host[:port][,host[:port]…]/database`, or for a Unix socket
-/// `postgres://[user@]/database?host=/directory[&port=port]`.
+/// A parsed database URL: `postgres://[user@]host[:port][,host[:port]…]/database`, or
+/// `postgres://[user@]/database?host=/directory[&port=port]` for a Unix socket.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Endpoint {
     servers: Vec<Server>,
@@ -19,29 +19,30 @@ pub struct Endpoint {
     user: Option<String>,
 }
 
-/// Where one server listens.
+/// The address of one server.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct Server {
     host: Host,
     port: u16,
 }
 
-/// Why a text is not an [`Endpoint`]. Never contains the text, which may have a password in it.
+/// Why a URL is not a valid [`Endpoint`]. The message never repeats the URL, which may contain a
+/// password.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum InvalidEndpoint {
-    /// Not a URL of this kind.
+    /// The URL is malformed, has a different scheme, or combines a Unix socket with other servers.
     #[error("it must have the form postgres://host:5432/database")]
     Form,
-    /// A password.
+    /// The URL contains a password, which belongs in a Secret.
     #[error("it contains a password: put it into the policy's Secret")]
     Password,
-    /// No host.
+    /// The URL has no host.
     #[error("it names no host")]
     Host,
-    /// `sslmode` and the like, which the policy's `tls` replaces.
+    /// The URL has a TLS parameter such as `sslmode`. The policy's `tls` field replaces these.
     #[error("it has the parameter sslmode or sslnegotiation: set the policy's tls instead")]
     Tls,
-    /// Parameters that would override the backend's own settings.
+    /// The URL has a parameter that could override the backend's own settings.
     #[error(
         "it has parameters: only host and port are allowed, for the directory of a Unix socket"
     )]
@@ -49,31 +50,35 @@ pub enum InvalidEndpoint {
 }
 
 impl Endpoint {
-    /// Reads a URL.
+    /// Parses a `postgres://` or `postgresql://` URL.
     ///
     /// # Errors
-    /// [`InvalidEndpoint`], without a part of the URL in it.
+    /// Returns an [`InvalidEndpoint`], which contains no part of the URL.
     pub fn try_new(url: &str) -> Result<Self, InvalidEndpoint> {
         if !url.starts_with("postgres://") && !url.starts_with("postgresql://") {
             return Err(InvalidEndpoint::Form);
         }
         check_parameters(url)?;
+
         let config: Config = url.parse().map_err(|_| InvalidEndpoint::Form)?;
         if config.get_password().is_some() {
             return Err(InvalidEndpoint::Password);
         }
-        let (hosts, ports) = (config.get_hosts(), config.get_ports());
-        let server = |(index, host): (usize, &Host)| Server {
+
+        let hosts = config.get_hosts();
+        let ports = config.get_ports();
+        let to_server = |(index, host): (usize, &Host)| Server {
             host: host.clone(),
             port: ports.get(index).copied().unwrap_or(5432),
         };
-        let servers: Vec<Server> = hosts.iter().enumerate().map(server).collect();
+        let servers: Vec<Server> = hosts.iter().enumerate().map(to_server).collect();
         if servers.is_empty() {
             return Err(InvalidEndpoint::Host);
         }
         if servers.len() > 1 && servers.iter().any(Server::is_socket) {
             return Err(InvalidEndpoint::Form);
         }
+
         Ok(Self {
             servers,
             database: config.get_dbname().unwrap_or_default().to_owned(),
@@ -81,12 +86,12 @@ impl Endpoint {
         })
     }
 
-    /// The servers, at least one. Several are those of one cluster.
+    /// Returns the servers. There is at least one, and all must belong to the same cluster.
     pub(super) fn servers(&self) -> &[Server] {
         &self.servers
     }
 
-    /// The driver's configuration for one connection to one of the servers.
+    /// Builds the driver's configuration for a connection to `server`.
     pub(super) fn driver(
         &self,
         server: &Server,
@@ -99,7 +104,8 @@ impl Endpoint {
             Host::Tcp(name) => config.host(name),
             Host::Unix(directory) => config.host_path(directory),
         };
-        let silence = tcp_silence(ttl);
+
+        let tcp_timeout = tcp_silence(ttl);
         config
             .port(server.port)
             .dbname(&self.database)
@@ -111,14 +117,14 @@ impl Endpoint {
             })
             .connect_timeout(CONNECT_TIMEOUT)
             .keepalives(true)
-            .keepalives_idle((silence / 2).max(Duration::from_secs(1)))
+            .keepalives_idle((tcp_timeout / 2).max(Duration::from_secs(1)))
             .keepalives_interval(Duration::from_secs(1))
             .keepalives_retries(3)
-            .tcp_user_timeout(silence);
+            .tcp_user_timeout(tcp_timeout);
         config
     }
 
-    /// The user that the URL names.
+    /// Returns the user in the URL, if there is one.
     pub(super) fn user(&self) -> Option<&str> {
         self.user.as_deref()
     }
@@ -130,11 +136,13 @@ impl Server {
     }
 }
 
-/// Checks the parameters before the driver reads them, because some of its own would weaken TLS.
+/// Checks the query parameters before the driver sees them, because it supports some that would
+/// weaken TLS.
 fn check_parameters(url: &str) -> Result<(), InvalidEndpoint> {
     let Some((_, query)) = url.split_once('?') else {
         return Ok(());
     };
+
     for parameter in query.split('&') {
         match parameter.split_once('=').unwrap_or((parameter, "")) {
             ("host", directory) if directory.starts_with('/') => {}
@@ -147,7 +155,7 @@ fn check_parameters(url: &str) -> Result<(), InvalidEndpoint> {
     Ok(())
 }
 
-/// `pawl/<identity>`, cut to what the server keeps of it.
+/// Returns `pawl/<identity>`, limited to printable ASCII and to the 63 bytes that the server keeps.
 fn application_name(identity: &str) -> String {
     let printable = identity.chars().filter(char::is_ascii_graphic);
     "pawl/".chars().chain(printable).take(63).collect()
@@ -162,12 +170,12 @@ impl fmt::Display for Server {
     }
 }
 
-/// Without the user.
+/// Displays the servers and the database, but not the user.
 impl fmt::Display for Endpoint {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         for (index, server) in self.servers.iter().enumerate() {
-            let comma = if index == 0 { "" } else { "," };
-            write!(f, "{comma}{server}")?;
+            let separator = if index == 0 { "" } else { "," };
+            write!(f, "{separator}{server}")?;
         }
         write!(f, "/{}", self.database)
     }
@@ -179,8 +187,10 @@ impl fmt::Debug for Endpoint {
     }
 }
 
-/// How long a TCP connection may be silent before either end closes it: the ttl, but at least 2 s, because TCP's own delays are
-/// shorter than that. [`super::silence`] replaces a silent connection sooner; this is the fallback.
+/// Returns how long a TCP connection may be unresponsive before either end closes it. This is the
+/// ttl, but at least 2 s so that TCP's normal delays do not trigger it.
+///
+/// It is only a fallback: the connection manager replaces an unresponsive connection sooner.
 pub(super) fn tcp_silence(ttl: Duration) -> Duration {
     ttl.max(Duration::from_secs(2))
 }
@@ -191,7 +201,7 @@ mod tests {
 
     #[test]
     fn an_endpoint_is_shown_without_its_user() {
-        for (url, shown) in [
+        for (url, expected) in [
             ("postgres://app@db:6543,db2/app", "db:6543,db2:5432/app"),
             ("postgres://app@[::1]/app", "::1:5432/app"),
             (
@@ -200,15 +210,15 @@ mod tests {
             ),
         ] {
             let endpoint = Endpoint::try_new(url).unwrap();
-            assert_eq!(endpoint.to_string(), shown);
-            assert_eq!(format!("{endpoint:?}"), format!("{shown:?}"));
+            assert_eq!(endpoint.to_string(), expected);
+            assert_eq!(format!("{endpoint:?}"), format!("{expected:?}"));
             assert_eq!(endpoint.user(), Some("app"));
         }
     }
 
     #[test]
     fn an_endpoint_has_no_secret_and_no_setting() {
-        for (url, why) in [
+        for (url, expected) in [
             ("redis://db", InvalidEndpoint::Form),
             ("host=db", InvalidEndpoint::Form),
             ("postgres://a:secret@db/app", InvalidEndpoint::Password),
@@ -226,7 +236,7 @@ mod tests {
             ("postgres://db/app?host=/run", InvalidEndpoint::Form),
             ("postgres:///app", InvalidEndpoint::Host),
         ] {
-            assert_eq!(Endpoint::try_new(url).map(|_| ()), Err(why), "{url}");
+            assert_eq!(Endpoint::try_new(url).map(|_| ()), Err(expected), "{url}");
         }
     }
 

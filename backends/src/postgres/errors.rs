@@ -1,4 +1,4 @@
-//! Failures of connections and calls, and their meaning for a lock.
+//! Errors of connections and calls, and how they map to a [`BackendError`].
 
 use std::error::Error as StdError;
 
@@ -12,10 +12,10 @@ use tokio_postgres::error::{DbError, Severity, SqlState};
 
 use super::config::SourceError;
 
-/// A failure of a connection or of a call.
+/// An error that occurred while connecting or during a call.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum Failure {
-    /// The credentials' files cannot be read.
+    /// The files with the credentials cannot be read.
     #[error("the credentials cannot be read: {0}")]
     Credentials(#[source] SourceError),
     /// Neither the Secret nor the URL names a user.
@@ -23,55 +23,52 @@ pub(super) enum Failure {
         "neither the policy's Secret nor its URL names a user: add the key username to the Secret"
     )]
     NoUser,
-    /// The TLS files cannot be used.
+    /// The TLS files cannot be read or are invalid.
     #[error("the TLS files cannot be used: {0}")]
     TlsFiles(#[source] SourceError),
-    /// An error of the server or of the connection.
+    /// The driver reported an error, which came from the server or from the connection.
     #[error("{}", explain(.0))]
     Server(#[from] tokio_postgres::Error),
     /// The connection was not ready in time.
     #[error("connecting took too long")]
     Slow,
-    /// The connection ended.
+    /// The connection was closed.
     #[error("the connection ended")]
     Gone,
-    /// The server accepts no writes.
+    /// The server does not accept writes.
     #[error("it is read-only, a standby or in recovery")]
     ReadOnly,
-    /// The servers of the URL are not one cluster with one primary.
+    /// The servers in the URL do not form one cluster with one primary.
     #[error("{0}")]
     Cluster(#[from] Refusal),
-    /// The tables are missing, and this role may not create them.
+    /// The tables are missing, and the role lacks the privilege to create them.
     #[error(
         "the schema \"{schema}\" is missing, and this role may not create it: have an administrator run the SQL \
          in docs/backends/postgres.md, then GRANT this role its use"
     )]
     NoSchema {
-        /// The schema's name.
         schema: String,
-        /// The server's error.
         source: tokio_postgres::Error,
     },
-    /// The tables are of another version.
+    /// The installed schema has a version that this sidecar does not support.
     #[error(
         "the schema \"{schema}\" has version {version}, and this sidecar knows version {known} alone: give the sidecar the \
          image of the release that made the schema, or name another schema in the policy (backend.postgres.schema)"
     )]
     OtherVersion {
-        /// The schema's name.
         schema: String,
-        /// Its version.
+        /// The version that is installed.
         version: i32,
-        /// The version of this sidecar.
+        /// The version that this sidecar supports.
         known: i32,
     },
-    /// The server's configuration is unsafe.
+    /// The server's configuration is unsafe for locking.
     #[error("{}", .0.message)]
     Unsafe(Finding),
-    /// The call arrived after its time, or after its attempt was abandoned.
+    /// The acquire arrived after its deadline, or after its attempt was abandoned.
     #[error("the call arrived too late")]
     Late,
-    /// Another transaction has locked the row of the hold.
+    /// Another transaction has locked the hold's row.
     #[error("the key is busy with other calls")]
     Locked,
     /// Two keys have the same hash.
@@ -79,12 +76,12 @@ pub(super) enum Failure {
         "the key has the same 64-bit hash as another key in its database: choose another name for one of them"
     )]
     Collision,
-    /// An answer that cannot be parsed.
+    /// The response cannot be parsed, or does not belong to the call.
     #[error("it sent an unexpected answer: {0}")]
     Protocol(&'static str),
 }
 
-/// Why no server of the URL is used.
+/// Why none of the servers in the URL can be used as the primary.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub(super) enum Refusal {
     #[error(
@@ -108,7 +105,6 @@ pub(super) enum Refusal {
 }
 
 impl Failure {
-    /// The kind of failure.
     pub(super) fn category(&self) -> ErrorCategory {
         match self {
             Self::Credentials(_)
@@ -129,10 +125,10 @@ impl Failure {
         }
     }
 
-    /// Whether a call that was sent and failed like this may have had its effect.
+    /// Returns whether a call that failed with this error may have taken effect.
     ///
-    /// After an error of the statement it was rolled back. The session or connection may also have ended between the commit and the
-    /// answer.
+    /// A statement that the server rejected with severity `ERROR` was rolled back. In contrast, a
+    /// session or connection may have been closed between the commit and the response.
     pub(super) fn outcome(&self) -> CallOutcome {
         match self {
             Self::Server(error) => match error.as_db_error().and_then(DbError::parsed_severity) {
@@ -144,8 +140,9 @@ impl Failure {
         }
     }
 
-    /// Whether the connection is of no more use: it ended, is out of step, or its server no longer accepts writes, as after a switch-over. The call can
-    /// be repeated on the next one.
+    /// Returns whether the connection must be discarded: it was closed, its responses are out of
+    /// sync, or its server no longer accepts writes, as after a switchover. The call can be retried
+    /// on a new connection.
     pub(super) fn is_end(&self) -> bool {
         match self {
             Self::Gone | Self::Protocol(_) => true,
@@ -158,10 +155,11 @@ impl Failure {
         }
     }
 
-    /// The error of a call. `server` is the server's name for users.
+    /// Converts this into a [`BackendError`]. `server` identifies the server in the message.
     pub(super) fn into_error(self, server: &str) -> BackendError {
         let message = format!("postgres {server}: {self}");
         let error = BackendError::new(self.category(), self.outcome(), message);
+
         match self.reason() {
             Some(reason) => error.with_reason(reason),
             None => error,
@@ -169,7 +167,8 @@ impl Failure {
         .with_source(self)
     }
 
-    /// The condition's reason, if it does not follow from the category.
+    /// Returns the reason for the policy's status condition, if the category is not specific
+    /// enough.
     fn reason(&self) -> Option<&'static str> {
         match self {
             Self::NoSchema { .. } => Some(reasons::SCHEMA_MISSING),
@@ -192,7 +191,8 @@ impl Failure {
     }
 }
 
-/// The text for users, with the server's own message. The server's details and hints may contain values, so they are left to the log.
+/// Describes a driver error for users, including the server's own message. The server's `DETAIL`
+/// and `HINT` fields may contain data, so they only appear in the log.
 fn explain(error: &tokio_postgres::Error) -> String {
     let Some(code) = error.code() else {
         return match categorize(error) {
@@ -209,7 +209,8 @@ fn explain(error: &tokio_postgres::Error) -> String {
             _ => format!("no connection: {}", root(error)),
         };
     };
-    let text = match *code {
+
+    let summary = match *code {
         SqlState::TOO_MANY_CONNECTIONS | SqlState::CONFIGURATION_LIMIT_EXCEEDED => {
             "it has no connection left"
         }
@@ -239,32 +240,44 @@ fn explain(error: &tokio_postgres::Error) -> String {
         }
         _ => "the call failed",
     };
-    let said = error
+
+    let server_message = error
         .as_db_error()
         .map(DbError::message)
         .unwrap_or_default();
-    // The end of the server's message, in every version.
+    // Depending on its version, the server ends its message with one of these if it rejects an
+    // unencrypted connection.
     let hint = if ["no encryption", "SSL off"]
         .iter()
-        .any(|words| said.ends_with(words))
+        .any(|suffix| server_message.ends_with(suffix))
     {
         "; it may want TLS: set the policy's tls"
     } else {
         ""
     };
-    format!("{text} (SQLSTATE {}: {}){hint}", code.code(), shown(said))
+
+    format!(
+        "{summary} (SQLSTATE {}: {}){hint}",
+        code.code(),
+        shown(server_message)
+    )
 }
 
-/// A message of the server, on one line and of bounded length.
+/// Truncates a message from the server, and replaces control characters so that it fits on one
+/// line.
 fn shown(message: &str) -> String {
     const MAX_CHARS: usize = 300;
-    let plain = |char: char| if char.is_control() { ' ' } else { char };
-    message.chars().take(MAX_CHARS).map(plain).collect()
+    let replace_control = |char: char| if char.is_control() { ' ' } else { char };
+    message
+        .chars()
+        .take(MAX_CHARS)
+        .map(replace_control)
+        .collect()
 }
 
 fn categorize(error: &tokio_postgres::Error) -> ErrorCategory {
     let Some(code) = error.code() else {
-        // The driver exposes the kind of an error only in its text.
+        // The driver only exposes the kind of an error through its message.
         let text = error.to_string();
         return match text.as_str() {
             _ if is_tls(error) || text.starts_with("error performing TLS") => ErrorCategory::Tls,
@@ -281,6 +294,7 @@ fn categorize(error: &tokio_postgres::Error) -> ErrorCategory {
             _ => ErrorCategory::Protocol,
         };
     };
+
     match *code {
         SqlState::INVALID_CATALOG_NAME
         | SqlState::INSUFFICIENT_PRIVILEGE
@@ -290,16 +304,23 @@ fn categorize(error: &tokio_postgres::Error) -> ErrorCategory {
         SqlState::TOO_MANY_CONNECTIONS | SqlState::READ_ONLY_SQL_TRANSACTION => {
             ErrorCategory::Unavailable
         }
+        // The first two characters of a SQLSTATE are its class.
         _ => match &code.code()[..2] {
+            // Connection exception.
             "08" => ErrorCategory::Connection,
+            // Invalid authorization.
             "28" => ErrorCategory::Config,
+            // Insufficient resources.
             "53" => ErrorCategory::Full,
+            // Invalid transaction state, transaction rollback, object not in prerequisite state,
+            // operator intervention, and system error.
             "25" | "40" | "55" | "57" | "58" => ErrorCategory::Unavailable,
             _ => ErrorCategory::Protocol,
         },
     }
 }
 
+/// Returns whether the chain of causes contains a TLS error, possibly wrapped in an I/O error.
 fn is_tls(error: &tokio_postgres::Error) -> bool {
     let mut cause: Option<&(dyn StdError + 'static)> = Some(error);
     while let Some(error) = cause {
@@ -317,7 +338,7 @@ fn is_tls(error: &tokio_postgres::Error) -> bool {
     false
 }
 
-/// The innermost cause, which is the most specific.
+/// Returns the message of the innermost cause, which is the most specific one.
 fn root(error: &tokio_postgres::Error) -> String {
     let mut cause: &dyn StdError = error;
     while let Some(next) = cause.source() {

@@ -1,4 +1,4 @@
-//! The holds that this sidecar has, as far as the answers of the server show.
+//! Tracks the holds of this sidecar, based on the server's responses.
 
 use std::collections::HashMap;
 
@@ -10,21 +10,23 @@ use pawl_lock::{
 };
 use tokio::sync::Notify;
 
-/// The number of a heartbeat at the server.
+/// The id of a row in the `heartbeats` table.
 pub(super) type Heartbeat = i64;
 
-/// The holds of this sidecar.
+/// The holds that this sidecar has, as far as it knows. They determine which renewals a beat
+/// covers, and which advisory locks to take.
 #[derive(Default)]
 pub(super) struct OwnHolds {
     holds: Mutex<Holds>,
-    /// Notified when a hold begins or ends.
+    /// Notified when a hold is granted, released or lost.
     pub(super) changed: Notify,
 }
 
 #[derive(Default)]
 struct Holds {
     by_id: HashMap<HoldId, Hold>,
-    /// Whether a hold that may be on a heartbeat has ended here without a release. A heartbeat would extend it for as long as it beats.
+    /// Whether a hold that may be attached to a heartbeat was lost or expired locally without being
+    /// released. Further beats would keep such an orphan alive at the server indefinitely.
     has_orphan: bool,
 }
 
@@ -32,15 +34,15 @@ struct Hold {
     key: Key,
     mode: LockMode,
     since: Instant,
-    /// When it ends unless it is renewed.
+    /// When the hold expires unless it is renewed.
     until: Instant,
-    /// Whether a renewal was sent, which may have put it on a heartbeat.
+    /// Whether a renewal was sent that may have attached the hold to a heartbeat.
     is_renewed: bool,
-    /// Its heartbeat and its owner, by the last answer.
+    /// The hold's heartbeat and owner, as confirmed by the last renewal of its row.
     confirmed: Option<(Heartbeat, Owner)>,
 }
 
-/// A hold that `pg_locks` shows.
+/// The key and mode of an advisory lock that mirrors a hold in `pg_locks`.
 pub(super) type Shown = (Key, LockMode);
 
 impl OwnHolds {
@@ -51,13 +53,14 @@ impl OwnHolds {
         self.changed.notify_one();
     }
 
-    /// Notes a release or an abandonment that was answered.
+    /// Records that the server acknowledged the release or abandonment of a hold.
     pub(super) fn released(&self, hold: HoldId) {
         self.holds.lock().by_id.remove(&hold);
         self.changed.notify_one();
     }
 
-    /// Notes a beat of this heartbeat. Returns whether that is all the request needs.
+    /// Extends the hold after a beat of `heartbeat`, if it is attached to that heartbeat and its
+    /// owner is unchanged. Returns whether it was extended, in which case its row needs no update.
     pub(super) fn is_extended_by(
         &self,
         heartbeat: Heartbeat,
@@ -65,12 +68,19 @@ impl OwnHolds {
         now: Instant,
     ) -> bool {
         let mut holds = self.holds.lock();
-        let is_on_it = |hold: &&mut Hold| matches!(&hold.confirmed, Some((own, owner)) if *own == heartbeat && *owner == request.owner);
-        let hold = holds.by_id.get_mut(&request.hold).filter(is_on_it);
+        let is_attached = |hold: &&mut Hold| {
+            matches!(
+                &hold.confirmed,
+                Some((id, owner)) if *id == heartbeat && *owner == request.owner
+            )
+        };
+
+        let hold = holds.by_id.get_mut(&request.hold).filter(is_attached);
         hold.map(|hold| hold.extend(request.ttl, now)).is_some()
     }
 
-    /// Notes a renewal before it is sent. Returns the heartbeat that the hold was last seen on.
+    /// Records that a renewal is about to be sent. Returns the heartbeat that the hold was last
+    /// known to be attached to.
     pub(super) fn renews(&self, request: &RenewRequest, now: Instant) -> Option<Heartbeat> {
         let mut holds = self.holds.lock();
         let hold = holds.entry(request.hold, &request.key, request.mode, now);
@@ -78,7 +88,7 @@ impl OwnHolds {
         hold.confirmed.as_ref().map(|(heartbeat, _)| *heartbeat)
     }
 
-    /// Notes that a renewal extended the hold, which is on this heartbeat.
+    /// Records that a renewal extended the hold, and that the hold is now attached to `heartbeat`.
     pub(super) fn renewed(
         &self,
         request: &RenewRequest,
@@ -92,7 +102,7 @@ impl OwnHolds {
         hold.extend(request.ttl, now);
     }
 
-    /// Notes that a renewal did not find the hold.
+    /// Records that a renewal found the hold expired or missing.
     pub(super) fn lost(&self, hold: HoldId) {
         let mut holds = self.holds.lock();
         let lost = holds.by_id.remove(&hold);
@@ -100,37 +110,46 @@ impl OwnHolds {
         self.changed.notify_one();
     }
 
-    /// Forgets the holds that were not renewed in time.
+    /// Removes the holds that were not renewed in time.
     pub(super) fn forget_ended(&self, now: Instant) {
         let Holds { by_id, has_orphan } = &mut *self.holds.lock();
-        for (_, ended) in by_id.extract_if(|_, hold| hold.until <= now) {
-            *has_orphan |= ended.is_renewed;
+        for (_, expired) in by_id.extract_if(|_, hold| hold.until <= now) {
+            *has_orphan |= expired.is_renewed;
         }
     }
 
-    /// Whether the heartbeats must not beat again, since the last call.
+    /// Returns whether a hold was orphaned since the last call. If so, the current heartbeats must
+    /// never beat again.
     pub(super) fn take_orphan(&self, now: Instant) -> bool {
         self.forget_ended(now);
         std::mem::take(&mut self.holds.lock().has_orphan)
     }
 
-    /// The holds in `shown` that have ended (false), and then those to show (true): granted before `before`, up to `most` in all.
+    /// Returns the changes that bring the `mirrored` advisory locks up to date: first the locks to
+    /// release (`false`), then the locks to take (`true`).
+    ///
+    /// Only holds that were granted no later than `granted_before` get a lock, and the total number
+    /// of locks does not exceed `max_locks`.
     pub(super) fn to_show(
         &self,
-        shown: &HashMap<HoldId, Shown>,
-        most: usize,
-        (before, now): (Instant, Instant),
+        mirrored: &HashMap<HoldId, Shown>,
+        max_locks: usize,
+        granted_before: Instant,
+        now: Instant,
     ) -> Vec<(HoldId, Shown, bool)> {
         let holds = &self.holds.lock().by_id;
-        let has_ended = |id| holds.get(id).is_none_or(|hold| hold.until <= now);
-        let ended = shown.iter().filter(|(id, _)| has_ended(*id));
-        let mut changes: Vec<_> = ended.map(|(id, hold)| (*id, hold.clone(), false)).collect();
-        let room = (most + changes.len()).saturating_sub(shown.len());
-        let is_new = |(id, hold): &(&HoldId, &Hold)| {
-            hold.since <= before && now < hold.until && !shown.contains_key(id)
+
+        let is_gone = |id| holds.get(id).is_none_or(|hold| hold.until <= now);
+        let stale = mirrored.iter().filter(|(id, _)| is_gone(*id));
+        let mut changes: Vec<_> = stale.map(|(id, lock)| (*id, lock.clone(), false)).collect();
+
+        let free_slots = (max_locks + changes.len()).saturating_sub(mirrored.len());
+        let needs_lock = |(id, hold): &(&HoldId, &Hold)| {
+            hold.since <= granted_before && now < hold.until && !mirrored.contains_key(id)
         };
-        let new = holds.iter().filter(is_new).take(room);
-        changes.extend(new.map(|(id, hold)| (*id, (hold.key.clone(), hold.mode), true)));
+        let missing = holds.iter().filter(needs_lock).take(free_slots);
+        changes.extend(missing.map(|(id, hold)| (*id, (hold.key.clone(), hold.mode), true)));
+
         changes
     }
 }

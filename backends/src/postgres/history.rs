@@ -1,39 +1,42 @@
-//! Finds the primary of a cluster, and remembers the newest timeline.
+//! Selects the primary of a cluster, and remembers the newest timeline seen so far.
 
 use parking_lot::Mutex;
 
 use super::errors::Refusal;
 
-/// The report of a server about itself.
+/// What a server reports about its role in the cluster.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct Member {
-    /// The identifier of the database cluster, which standbys share with their primary.
+    /// The system identifier of the database cluster. Standbys share it with their primary.
     pub(super) system: i64,
+    /// The WAL timeline, which increases with each promotion.
     pub(super) timeline: i64,
-    /// When the server was started, in microseconds since 1970. Two addresses of one server report the same.
+    /// When the server started, in microseconds since the Unix epoch. This reveals whether two
+    /// addresses lead to the same server.
     pub(super) started_us: i64,
     pub(super) is_writable: bool,
 }
 
-/// The cluster, and its newest timeline that was seen.
+/// The cluster's identity, and the newest timeline that any of its servers has reported.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 struct Seen {
     system: i64,
     timeline: i64,
 }
 
-/// The cluster as this sidecar has seen it since it opened the policy.
+/// What this sidecar has learned about the cluster since it opened the policy's backend.
 #[derive(Default)]
 pub(super) struct History(Mutex<Option<Seen>>);
 
 impl History {
-    /// Finds the primary among `members`, by its index, and remembers what they report.
+    /// Returns the index of the primary in `members`, and remembers the newest timeline that they
+    /// report.
     pub(super) fn find_primary(&self, members: &[Member]) -> Result<usize, Refusal> {
         let mut seen = self.0.lock();
         find_primary(&mut seen, members)
     }
 
-    /// Whether a newer timeline or another cluster was seen than that of this server.
+    /// Returns whether `member` has been superseded by a newer timeline or by a different cluster.
     pub(super) fn is_replaced(&self, member: Member) -> bool {
         let seen = *self.0.lock();
         seen.is_some_and(|seen| seen.system != member.system || seen.timeline > member.timeline)
@@ -49,12 +52,15 @@ fn find_primary(seen: &mut Option<Seen>, members: &[Member]) -> Result<usize, Re
     if members.iter().any(|member| member.system != known.system) {
         return Err(Refusal::Mixed);
     }
+
+    // Remember the newest timeline even if no usable primary is found below.
     let timelines = members.iter().map(|member| member.timeline);
     let newest = timelines.fold(known.timeline, i64::max);
     *seen = Some(Seen {
         timeline: newest,
         ..known
     });
+
     let writable = || members.iter().enumerate().filter(|(_, m)| m.is_writable);
     let (index, primary) = writable()
         .max_by_key(|(_, member)| member.timeline)
@@ -65,11 +71,15 @@ fn find_primary(seen: &mut Option<Seen>, members: &[Member]) -> Result<usize, Re
             newest,
         });
     }
+
+    // A writable member with a different start time is a second server, and not just a second
+    // address of the primary.
     let is_rival =
         |member: &Member| member.timeline == newest && member.started_us != primary.started_us;
     if writable().any(|(_, member)| is_rival(member)) {
         return Err(Refusal::TwoPrimaries);
     }
+
     Ok(index)
 }
 

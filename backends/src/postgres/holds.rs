@@ -1,9 +1,10 @@
-//! Acquires and releases: those that wait for the same connection are one statement.
+//! Acquires and releases holds, and batches the requests that wait for the same connection.
 //!
-//! One call of each kind is under way. The requests that arrive meanwhile are sent together after it. So the number of statements and
-//! commits follows from the speed of the server, not from the number of callers.
+//! At most one batch of acquires and one batch of releases is in flight. Requests that arrive in
+//! the meantime form the next batch. The number of statements and commits therefore depends on the
+//! speed of the server, not on the number of callers.
 //!
-//! A joint call treats only keys that concern nobody else. The others are requested alone.
+//! Only uncontended keys are handled in a batch. Requests for other keys are sent individually.
 
 use pawl_lock::{
     BackendError, Ttl,
@@ -17,11 +18,12 @@ use pawl_lock::{
 use super::{calls::Timed, common::Common, open::Link};
 use crate::{batcher::Batcher, connection::manager::CallResult};
 
-/// The maximum number of keys in a statement. The answer fits into the server's buffer of 8 KiB. A longer one would be sent before the
-/// commit, and a sidecar that does not read would keep the keys' rows locked.
+/// The maximum number of keys in a batch, chosen so that the response fits into the server's 8 KiB
+/// send buffer. The server would start sending a longer response before it commits, so a sidecar
+/// that stopped reading would keep the keys' rows locked.
 const MAX_JOINED: usize = 64;
 
-/// The answer of a joint call to one of its requests; `None` if that must be made alone.
+/// The result of one request in a batch, or `None` if the request must be sent individually.
 type Joined<T> = Option<Result<T, BackendError>>;
 
 /// Acquires and releases holds over one connection.
@@ -47,161 +49,192 @@ impl Holds {
         let common = &self.link.dial().common;
         self.link.note(request.ttl.as_duration());
         let attempt = Timed::new(request, common.now());
-        let mut joined = None;
+
+        let mut batched = None;
         if attempt.is_first_exclusive() {
             let link = self.link.clone();
             let send = move |attempts: Vec<_>| async move { acquire_all(&link, &attempts).await };
-            joined = self.acquires.submit(attempt.clone(), send).await.flatten();
+            batched = self.acquires.submit(attempt.clone(), send).await.flatten();
         }
-        let acquired = match joined {
-            Some(acquired) => acquired,
+
+        let result = match batched {
+            Some(result) => result,
             None => acquire(&self.link, &attempt).await,
         };
-        common.settle(request, acquired)
+        common.settle(request, result)
     }
 
-    /// Releases a hold, and makes the next attempt: in the same step if it is for the same key.
+    /// Releases a hold, and then runs the follow-up acquire if the request has one. An acquire of
+    /// the same key is normally part of the same statement.
     pub(super) async fn release(
         &self,
         request: &ReleaseRequest,
     ) -> Result<ReleaseResponse, BackendError> {
         let common = &self.link.dial().common;
-        let (mut joined, is_freed) = (None, request.remaining_min_hold.is_zero());
-        if is_freed {
-            joined = self.release_for_good(request).await;
+
+        let mut batched = None;
+        let frees_key = request.remaining_min_hold.is_zero();
+        if frees_key {
+            batched = self.release_for_good(request).await;
         }
-        let is_plain = is_freed && request.mode == LockMode::Exclusive && request.next.is_none();
-        if joined.is_none() && is_plain {
+
+        let can_batch = frees_key && request.mode == LockMode::Exclusive && request.next.is_none();
+        if batched.is_none() && can_batch {
             let link = self.link.clone();
             let send = move |requests: Vec<_>| async move { release_all(&link, &requests).await };
-            joined = self.releases.submit(request.clone(), send).await.flatten();
+            batched = self.releases.submit(request.clone(), send).await.flatten();
         }
-        let ReleaseResponse { was_owner, next } = match joined {
-            Some(released) => released?,
+
+        let ReleaseResponse { was_owner, next } = match batched {
+            Some(result) => result?,
             None => release(&self.link, request).await?,
         };
         common.held.released(request.hold);
+
         let next = match (&request.next, next) {
-            (Some(request), Some(acquired)) => Some(common.settle(request, Ok(acquired))?),
+            (Some(request), Some(response)) => Some(common.settle(request, Ok(response))?),
             (Some(request), None) => Some(Box::pin(self.acquire(request)).await?),
             (None, _) => None,
         };
         Ok(ReleaseResponse { was_owner, next })
     }
 
-    /// Abandons a hold whose first acquire may still arrive.
+    /// Releases a hold by abandoning it, if a duplicate of its acquire may still reach the server.
+    /// Returns `None` if there is no such duplicate, so that a normal release is enough.
     async fn release_for_good(&self, request: &ReleaseRequest) -> Joined<ReleaseResponse> {
         let common = &self.link.dial().common;
-        let until = common.repeated.lock().remove(&request.hold)?;
-        let abandonment = AbandonRequest {
+        let not_after = common.repeated.lock().remove(&request.hold)?;
+
+        let abandon_request = AbandonRequest {
             key: request.key.clone(),
             hold: request.hold,
             mode: request.mode,
-            ttl: Ttl::nearest(until.saturating_since(common.now())),
+            ttl: Ttl::nearest(not_after.saturating_since(common.now())),
         };
-        // An abandonment does not report the owner, but the last renewal confirmed the hold.
-        let released = |()| ReleaseResponse {
+
+        // Abandoning does not report whether the hold was still valid, but the last renewal
+        // confirmed it.
+        let to_response = |()| ReleaseResponse {
             was_owner: true,
             next: None,
         };
-        Some(Box::pin(self.abandon(&abandonment)).await.map(released))
+        Some(
+            Box::pin(self.abandon(&abandon_request))
+                .await
+                .map(to_response),
+        )
     }
 
     pub(super) async fn abandon(&self, request: &AbandonRequest) -> Result<(), BackendError> {
-        let abandoned = self
-            .link
-            .call(|connection| async move { connection.abandon(request).await });
-        abandoned.await?;
+        self.link
+            .call(|connection| async move { connection.abandon(request).await })
+            .await?;
         self.link.dial().common.held.released(request.hold);
         Ok(())
     }
 }
 
 impl Common {
-    /// Takes an answer, and notes the attempts if their first call may still arrive.
-    fn note_repeated<T>(&self, asked: CallResult<T>, attempts: &[Timed]) -> T {
-        if asked.is_repeated {
-            let late = attempts
+    /// Returns the response of a call. If the call was sent twice, records that a duplicate of each
+    /// attempt may still reach the server.
+    fn note_repeated<T>(&self, result: CallResult<T>, attempts: &[Timed]) -> T {
+        if result.is_repeated {
+            let duplicates = attempts
                 .iter()
                 .map(|attempt| (attempt.request.hold, attempt.not_after));
-            self.repeated.lock().extend(late);
+            self.repeated.lock().extend(duplicates);
         }
-        asked.response
+        result.response
     }
 
-    /// Notes a grant. While an earlier call of the attempt may still be granted, only a grant is certain, and a place in the queue,
-    /// which is abandoned in any case.
+    /// Records a grant, and accounts for a duplicate of the acquire that may still be granted.
+    ///
+    /// While there is such a duplicate, only two results are reliable: a grant, and a queue entry,
+    /// which is eventually abandoned anyway. Any other result becomes an error with an unknown
+    /// outcome.
     fn settle(
         &self,
         request: &AcquireRequest,
-        acquired: Result<AcquireResponse, BackendError>,
+        result: Result<AcquireResponse, BackendError>,
     ) -> Result<AcquireResponse, BackendError> {
-        match acquired {
+        match result {
             Ok(AcquireResponse::Granted(_)) => self.held.granted(request, self.now()),
             _ if !self.repeated.lock().contains_key(&request.hold) => {}
             Ok(AcquireResponse::Busy(_)) if request.queue_entry.is_some() => {}
             Ok(AcquireResponse::Busy(_)) => return Err(BackendError::timeout()),
             Err(error) => return Err(error.with_outcome(CallOutcome::Unknown)),
         }
-        acquired
+        result
     }
 }
 
 async fn acquire(link: &Link, attempt: &Timed) -> Result<AcquireResponse, BackendError> {
-    let asked = link.call(|connection| async move { connection.acquire(attempt).await });
+    let call = link.call(|connection| async move { connection.acquire(attempt).await });
     let attempts = std::slice::from_ref(attempt);
-    Ok(link.dial().common.note_repeated(asked.await?, attempts))
+    Ok(link.dial().common.note_repeated(call.await?, attempts))
 }
 
 async fn acquire_all(link: &Link, attempts: &[Timed]) -> Vec<Joined<AcquireResponse>> {
     if let [attempt] = attempts {
         return vec![Some(acquire(link, attempt).await)];
     }
-    let asked = link.call(|connection| async move { connection.acquire_all(attempts).await });
+
+    let call = link.call(|connection| async move { connection.acquire_all(attempts).await });
     let common = &link.dial().common;
-    let answers = asked
+    let responses = call
         .await
-        .map(|asked| common.note_repeated(asked, attempts));
-    each(answers, attempts.len(), |acquired| acquired)
+        .map(|result| common.note_repeated(result, attempts));
+    each(responses, attempts.len(), |response| response)
 }
 
 async fn release(link: &Link, request: &ReleaseRequest) -> Result<ReleaseResponse, BackendError> {
     let common = &link.dial().common;
-    let next = request.next.as_ref().filter(|next| next.key == request.key);
-    let next = next.map(|next| Timed::new(next, common.now()));
+    let next = request
+        .next
+        .as_ref()
+        .filter(|next| next.key == request.key)
+        .map(|next| Timed::new(next, common.now()));
     let attempt = next.as_ref();
-    let asked = link.call(|connection| async move { connection.release(request, attempt).await });
-    Ok(common.note_repeated(asked.await?, next.as_slice()))
+
+    let call = link.call(|connection| async move { connection.release(request, attempt).await });
+    Ok(common.note_repeated(call.await?, next.as_slice()))
 }
 
 async fn release_all(link: &Link, requests: &[ReleaseRequest]) -> Vec<Joined<ReleaseResponse>> {
     if let [request] = requests {
         return vec![Some(release(link, request).await)];
     }
-    let asked = link.call(|connection| async move { connection.release_all(requests).await });
-    let released = |was_owner| ReleaseResponse {
+
+    let call = link.call(|connection| async move { connection.release_all(requests).await });
+    let to_response = |was_owner| ReleaseResponse {
         was_owner,
         next: None,
     };
+
     each(
-        asked.await.map(|asked| asked.response),
+        call.await.map(|result| result.response),
         requests.len(),
-        released,
+        to_response,
     )
 }
 
-/// The answers of a joint call. An error of one key rolls back the others too, so each is requested alone.
+/// Splits the result of a batch into one result for each request.
+///
+/// An error for one key rolls back the whole batch. In that case no results are returned, so that
+/// every request is retried individually.
 fn each<A, T>(
-    answers: Result<Vec<Option<A>>, BackendError>,
-    requests: usize,
-    read: impl Fn(A) -> T,
+    responses: Result<Vec<Option<A>>, BackendError>,
+    request_count: usize,
+    convert: impl Fn(A) -> T,
 ) -> Vec<Joined<T>> {
-    match answers {
-        Ok(answers) => answers
+    match responses {
+        Ok(responses) => responses
             .into_iter()
-            .map(|answer| answer.map(&read).map(Ok))
+            .map(|response| response.map(&convert).map(Ok))
             .collect(),
         Err(error) if error.outcome() == CallOutcome::NotApplied => Vec::new(),
-        Err(error) => (0..requests).map(|_| Some(Err(error.clone()))).collect(),
+        Err(error) => (0..request_count)
+            .map(|_| Some(Err(error.clone())))
+            .collect(),
     }
 }

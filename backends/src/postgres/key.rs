@@ -1,27 +1,29 @@
-//! Keys and owners as the tables store them: printable ASCII, because the database may have another encoding than UTF-8.
+//! The encoding of keys and owners in the tables.
+//!
+//! Both are percent-encoded to printable ASCII, because the database's encoding may not be UTF-8.
 
 use std::borrow::Cow;
 
 use pawl_lock::{Key, Owner, name::percent};
 
-/// A key as it is stored.
+/// Encodes a key for storage.
 pub(super) fn stored(key: &Key) -> Cow<'_, str> {
     percent::encode(key.as_str())
 }
 
-/// The inverse of [`stored`].
-pub(super) fn read_key(stored: &str) -> Option<Key> {
-    Key::try_new(&percent::decode(stored).ok()?).ok()
+/// Reverses [`encode_key`]. Returns `None` if the string is not a valid encoded key.
+pub(super) fn read_key(encoded: &str) -> Option<Key> {
+    Key::try_new(&percent::decode(encoded).ok()?).ok()
 }
 
-/// An owner as it is stored.
+/// Encodes an owner for storage.
 pub(super) fn stored_owner(owner: &Owner) -> Cow<'_, str> {
     percent::encode(owner.as_str())
 }
 
-/// The inverse of [`stored_owner`].
-pub(super) fn read_owner(stored: &str) -> Option<Owner> {
-    Owner::try_new(&percent::decode(stored).ok()?).ok()
+/// Reverses [`encode_owner`]. Returns `None` if the string is not a valid encoded owner.
+pub(super) fn read_owner(encoded: &str) -> Option<Owner> {
+    Owner::try_new(&percent::decode(encoded).ok()?).ok()
 }
 
 #[cfg(test)]

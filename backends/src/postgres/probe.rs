@@ -1,13 +1,15 @@
-//! Checks the server: its properties, and whether there is a pooler before it.
+//! Checks the server's settings, and detects whether there is a pooler in front of it.
 //!
 //! # How a pooler is detected
-//! At the start of a connection a server sends its process id, for cancel requests (`BackendKeyData`). A pooler sends an id of its
-//! own, because it does not know yet which server connection will be used. So the id is compared with `pg_backend_pid()`: they are
-//! equal exactly if there is no pooler. This works with a single connection, and for pools of one server connection too. The driver
-//! exposes the id only in the cancel request that it writes, which [`greeted_as`] records.
+//! During the handshake, a server sends its process id for use in cancel requests
+//! (`BackendKeyData`). A pooler sends a made-up id instead, because it does not yet know which
+//! server connection it will use. That id therefore equals `pg_backend_pid()` if and only if there
+//! is no pooler. This test needs only one connection, and works even if the pool has a single
+//! server connection. The driver only exposes the id through the cancel request that it writes, so
+//! [`handshake_pid`] captures such a request.
 //!
-//! Poolers in session mode are detected as well. Mode Advisory refuses them too, because the server's keepalive would watch the
-//! pooler instead of the sidecar.
+//! Poolers in session mode are detected too. Advisory mode refuses them as well, because the
+//! server's TCP keepalive would monitor the pooler instead of the sidecar.
 
 use std::{
     future::{Ready, ready},
@@ -28,10 +30,10 @@ use super::{
     errors::Failure,
 };
 
-/// The oldest supported server version.
+/// The oldest supported server version, in the format of `server_version_num`.
 const MIN_SERVER_VERSION: i64 = 120_000;
 
-/// The server's properties, read at the start of a connection and at each check.
+/// The server's state and settings. They are read for each new connection and each health check.
 #[derive(Clone, Debug)]
 #[expect(
     clippy::struct_excessive_bools,
@@ -39,10 +41,13 @@ const MIN_SERVER_VERSION: i64 = 120_000;
 )]
 pub(super) struct Facts {
     pub(super) version: i64,
+    /// The id of the server process that ran the query.
     pub(super) process: i64,
+    /// The server's clock, in microseconds since the Unix epoch.
     pub(super) server_us: i64,
     pub(super) is_read_only: bool,
     pub(super) has_tables: bool,
+    /// The setting `max_locks_per_transaction`.
     pub(super) max_locks: usize,
     is_fsync: bool,
     is_full_page: bool,
@@ -50,7 +55,7 @@ pub(super) struct Facts {
     standbys: i64,
 }
 
-/// The statement that reads the server's properties.
+/// Returns the query whose result [`parse_server_info`] parses.
 pub(super) fn facts_sql(schema: &SchemaName) -> String {
     format!(
         "SELECT current_setting('server_version_num')::int8, pg_backend_pid()::int8, \
@@ -80,23 +85,26 @@ pub(super) fn read_facts(rows: &[Row]) -> Result<Facts, Failure> {
     })
 }
 
-/// The findings that follow from the server's properties.
-pub(super) fn findings(facts: &Facts, is_pooled: bool, mode: PostgresMode) -> Vec<Finding> {
+/// Returns a finding for each property of the server that is unsupported or weakens its guarantees.
+pub(super) fn findings(server: &Facts, is_pooled: bool, mode: PostgresMode) -> Vec<Finding> {
     let mut findings = Vec::new();
-    if facts.version < MIN_SERVER_VERSION {
+
+    if server.version < MIN_SERVER_VERSION {
         findings.push(Finding {
             reason: "VersionUnsupported",
             is_fatal: true,
             message: format!(
                 "the server's version is {}, and Pawl needs Postgres 12 or later",
-                facts.version / 10_000
+                server.version / 10_000
             ),
         });
     }
+
     if is_pooled {
         findings.push(pooler(mode));
     }
-    if !facts.is_fsync || !facts.is_full_page {
+
+    if !server.is_fsync || !server.is_full_page {
         findings.push(Finding {
             reason: "DurabilityOff",
             is_fatal: false,
@@ -105,7 +113,8 @@ pub(super) fn findings(facts: &Facts, is_pooled: bool, mode: PostgresMode) -> Ve
                 .to_owned(),
         });
     }
-    if facts.standbys > 0 && !facts.is_synchronous {
+
+    if server.standbys > 0 && !server.is_synchronous {
         findings.push(Finding {
             reason: "ReplicationAsynchronous",
             is_fatal: false,
@@ -114,10 +123,11 @@ pub(super) fn findings(facts: &Facts, is_pooled: bool, mode: PostgresMode) -> Ve
                 .to_owned(),
         });
     }
+
     findings
 }
 
-/// The finding for a pooler.
+/// Returns the finding for a detected pooler, which is only fatal in Advisory mode.
 fn pooler(mode: PostgresMode) -> Finding {
     match mode {
         PostgresMode::Advisory => Finding {
@@ -137,20 +147,24 @@ fn pooler(mode: PostgresMode) -> Finding {
     }
 }
 
-/// The process id that was sent at the start of the connection.
+/// Returns the process id that the server or pooler sent during the handshake.
 pub(super) async fn greeted_as(token: &CancelToken) -> Result<i64, Failure> {
-    let mut tape = Tape(Vec::new());
-    token.cancel_query_raw(&mut tape, AsIs).await?;
-    // The request is its length, a code, the process and a secret, each of four bytes.
-    tape.0
+    let mut stream = Tape(Vec::new());
+    token.cancel_query_raw(&mut stream, AsIs).await?;
+
+    // A cancel request has four fields of four bytes each: length, request code, process id and
+    // secret key.
+    stream
+        .0
         .rchunks(16)
         .next()
         .and_then(|request| request.get(8..12)?.try_into().ok())
-        .map(|process| i64::from(i32::from_be_bytes(process)))
+        .map(|pid| i64::from(i32::from_be_bytes(pid)))
         .ok_or(Failure::Protocol("no cancel request"))
 }
 
-/// A stream that records what is written, and accepts a request for TLS.
+/// A fake stream that captures everything written to it. Reads return `S`, with which a server
+/// accepts a request for TLS.
 struct Tape(Vec<u8>);
 
 impl AsyncRead for Tape {
@@ -191,7 +205,8 @@ impl TlsStream for &mut Tape {
     }
 }
 
-/// "TLS" without encryption, for a [`Tape`], which is not connected to anything.
+/// A TLS connector that skips the handshake and encryption. This is safe because a
+/// [`CaptureStream`] is not connected to anything.
 struct AsIs;
 
 impl<'a> TlsConnect<&'a mut Tape> for AsIs {
@@ -199,8 +214,8 @@ impl<'a> TlsConnect<&'a mut Tape> for AsIs {
     type Error = io::Error;
     type Future = Ready<io::Result<&'a mut Tape>>;
 
-    fn connect(self, tape: &'a mut Tape) -> Self::Future {
-        ready(Ok(tape))
+    fn connect(self, stream: &'a mut Tape) -> Self::Future {
+        ready(Ok(stream))
     }
 }
 
@@ -223,8 +238,8 @@ mod tests {
         }
     }
 
-    fn reasons(facts: &Facts, is_pooled: bool, mode: PostgresMode) -> Vec<(&'static str, bool)> {
-        findings(facts, is_pooled, mode)
+    fn reasons(server: &Facts, is_pooled: bool, mode: PostgresMode) -> Vec<(&'static str, bool)> {
+        findings(server, is_pooled, mode)
             .iter()
             .map(|finding| (finding.reason, finding.is_fatal))
             .collect()
@@ -233,6 +248,7 @@ mod tests {
     #[test]
     fn a_sound_server_has_no_findings() {
         assert_eq!(reasons(&facts(), false, PostgresMode::Advisory), []);
+
         let mut replicated = facts();
         replicated.standbys = 1;
         replicated.is_synchronous = true;
@@ -247,18 +263,21 @@ mod tests {
             reasons(&old, false, PostgresMode::Row),
             [("VersionUnsupported", true)]
         );
-        let mut fast = facts();
-        fast.is_fsync = false;
+
+        let mut no_fsync = facts();
+        no_fsync.is_fsync = false;
         assert_eq!(
-            reasons(&fast, false, PostgresMode::Row),
+            reasons(&no_fsync, false, PostgresMode::Row),
             [("DurabilityOff", false)]
         );
-        let mut torn = facts();
-        torn.is_full_page = false;
+
+        let mut no_full_page_writes = facts();
+        no_full_page_writes.is_full_page = false;
         assert_eq!(
-            reasons(&torn, false, PostgresMode::Row),
+            reasons(&no_full_page_writes, false, PostgresMode::Row),
             [("DurabilityOff", false)]
         );
+
         let mut replicated = facts();
         replicated.standbys = 1;
         assert_eq!(

@@ -1,8 +1,12 @@
-//! Renewals. The first one of an exclusive hold writes its row, and puts it on the *heartbeat* of this sidecar for its ttl. From then on
-//! one beat extends all such holds that ask at the same moment.
+//! Renews holds.
 //!
-//! A heartbeat that could not be extended never beats again. Another one begins, and each hold moves to it at its next renewal, if it
-//! has not ended. So neither a locked row of a heartbeat nor a new epoch costs a hold that the server still has.
+//! The first renewal of an exclusive hold updates its row, and attaches it to this sidecar's
+//! *heartbeat* for that ttl. From then on, a single beat extends all attached holds that are due at
+//! the same time.
+//!
+//! A heartbeat that could not be extended never beats again. A new one replaces it, and each hold
+//! that has not expired moves to the new one at its next renewal. So neither a locked heartbeat row
+//! nor a new epoch causes the loss of a hold that the server still has.
 
 use std::{
     collections::{BTreeSet, HashMap, HashSet},
@@ -29,15 +33,19 @@ use super::{
 };
 use crate::{batcher, batcher::Batcher};
 
-/// The maximum number of rows in a statement. Its answer fits into the server's buffer, as that of [`holds`](super::holds).
+/// The maximum number of rows to renew in one statement. As in [`holds`](super::holds), the
+/// response must fit into the server's send buffer.
 const MAX_JOINED: usize = 100;
-/// How often a renewal asks again for a locked row, within [`Common::lock_wait`](super::common::Common::lock_wait).
+/// How many times a renewal tries a locked row. The tries are spread over
+/// [`BackendContext::lock_timeout`](super::context::BackendContext::lock_timeout).
 const LOCKED_PAUSES: u32 = 8;
 
-/// The heartbeat that beat, and those of its holds that another sidecar waits for; `None` if that may be any.
+/// The heartbeat that was extended or started, and the ids of its holds that another sidecar is
+/// waiting for. The set is `None` if there were too many to list.
 type Beat = Arc<(Heartbeat, Option<HashSet<String>>)>;
 
-/// The heartbeat for each ttl, and when it ends without a beat. Locked during a beat.
+/// The current heartbeat for each ttl, and when it expires without another beat. The mutex is held
+/// for the duration of a beat.
 type Heartbeats = Mutex<HashMap<Ttl, (Heartbeat, Instant)>>;
 
 /// Renews holds over one connection.
@@ -64,35 +72,45 @@ impl Renewals {
     ) -> Result<RenewResponse, BackendError> {
         let common = &self.link.dial().common;
         self.link.note(request.ttl.as_duration());
+
+        // A beat only extends exclusive holds. It cannot issue a new token, or confirm that a
+        // particular hold still exists.
         if request.mode == LockMode::Shared || request.needs_new_token || request.is_confirming {
             return self.renew_row(request, None).await;
         }
-        let (link, heartbeats) = (self.link.clone(), Arc::clone(&self.heartbeats));
+
+        let link = self.link.clone();
+        let heartbeats = Arc::clone(&self.heartbeats);
         let send = move |ttls: Vec<_>| async move { beat_all(&link, &heartbeats, &ttls).await };
         let beat = self.beats.submit(request.ttl, send).await;
         let (heartbeat, wanted) = &*beat.ok_or_else(BackendError::timeout)??;
+
         let is_wanted = wanted
             .as_ref()
             .is_none_or(|wanted| !wanted.is_empty() && wanted.contains(&request.hold.to_string()));
-        let by_heartbeat = common
+        let is_extended = common
             .held
             .is_extended_by(*heartbeat, request, common.now());
-        let by_heartbeat = by_heartbeat.then_some(RenewResponse::Extended {
+        let heartbeat_response = is_extended.then_some(RenewResponse::Extended {
             token: None,
             wanted: None,
             valid_for: None,
         });
-        match by_heartbeat {
+
+        match heartbeat_response {
             Some(extended) if !is_wanted => Ok(extended),
-            // The row names the waiter. If it is locked, the beat is enough.
+            // Renew the row, which attaches the hold to the heartbeat and reports its waiter. If
+            // that fails, for example because the row is locked, a successful beat is enough.
             _ => Box::pin(self.renew_row(request, Some(*heartbeat)))
                 .await
-                .or_else(|error| by_heartbeat.ok_or(error)),
+                .or_else(|error| heartbeat_response.ok_or(error)),
         }
     }
 
-    /// Extends the row of a hold, and moves it to a heartbeat. While the row is locked, the sidecar waits and asks again, because a call that
-    /// waits at the server delays all others on its connection.
+    /// Extends a hold's own row, and attaches the hold to `heartbeat` if one is given.
+    ///
+    /// If the row is locked, this sleeps and retries. Waiting at the server instead would delay all
+    /// other calls on the connection.
     async fn renew_row(
         &self,
         request: &RenewRequest,
@@ -100,16 +118,23 @@ impl Renewals {
     ) -> Result<RenewResponse, BackendError> {
         let common = &self.link.dial().common;
         let row = json!({
-            "key": stored(&request.key), "hold": request.hold.to_string(), "shared": request.mode == LockMode::Shared,
-            "ttl_ms": request.ttl.as_millis(), "owner": stored_owner(&request.owner), "fresh": request.needs_new_token,
-            "heartbeat": common.held.renews(request, common.now()), "next_heartbeat": heartbeat,
+            "key": stored(&request.key),
+            "hold": request.hold.to_string(),
+            "shared": request.mode == LockMode::Shared,
+            "ttl_ms": request.ttl.as_millis(),
+            "owner": stored_owner(&request.owner),
+            "fresh": request.needs_new_token,
+            "heartbeat": common.held.renews(request, common.now()),
+            "next_heartbeat": heartbeat,
         });
+
         for _ in 0..LOCKED_PAUSES {
             let link = self.link.clone();
             let send = move |rows| async move { renew_rows(&link, rows).await };
-            let verdict = self.rows.submit((request.ttl, row.clone()), send).await;
-            let verdict = verdict.ok_or_else(BackendError::timeout)??;
-            match verdict.error {
+            let response = self.rows.submit((request.ttl, row.clone()), send).await;
+            let response = response.ok_or_else(BackendError::timeout)??;
+
+            match response.error {
                 Some(Refused::Locked) => sleep(common.lock_wait() / LOCKED_PAUSES).await,
                 Some(_) => {
                     common.held.lost(request.hold);
@@ -118,20 +143,21 @@ impl Renewals {
                 None => {
                     common
                         .held
-                        .renewed(request, verdict.heartbeat, common.now());
+                        .renewed(request, response.heartbeat, common.now());
                     return Ok(RenewResponse::Extended {
-                        token: verdict.token().map_err(|failure| common.fail(failure))?,
-                        wanted: verdict.wanted(),
+                        token: response.token().map_err(|error| common.fail(error))?,
+                        wanted: response.wanted(),
                         valid_for: None,
                     });
                 }
             }
         }
+
         Err(common.fail(Failure::Locked))
     }
 }
 
-/// Beats once for each ttl that occurs.
+/// Sends one beat for each distinct ttl, and returns a result for each element of `ttls`.
 async fn beat_all(
     link: &Link,
     heartbeats: &Heartbeats,
@@ -139,46 +165,53 @@ async fn beat_all(
 ) -> Vec<Result<Beat, BackendError>> {
     let mut heartbeats = heartbeats.lock().await;
     let common = &link.dial().common;
+
+    // Drop expired heartbeats. If a hold was orphaned, drop all of them so that it can expire.
     let now = common.now();
     let has_orphan = common.held.take_orphan(now);
-    heartbeats.retain(|_, (_, until)| now < *until && !has_orphan);
-    let different: BTreeSet<_> = ttls.iter().copied().collect();
-    let beats = different.into_iter().map(|ttl| {
-        let known = heartbeats.get(&ttl).map(|(heartbeat, _)| *heartbeat);
-        async move { (ttl, beat(link, known, ttl).await) }
+    heartbeats.retain(|_, (_, expires_at)| now < *expires_at && !has_orphan);
+
+    let distinct_ttls: BTreeSet<_> = ttls.iter().copied().collect();
+    let beats = distinct_ttls.into_iter().map(|ttl| {
+        let current = heartbeats.get(&ttl).map(|(heartbeat, _)| *heartbeat);
+        async move { (ttl, beat(link, current, ttl).await) }
     });
     let beats: HashMap<_, _> = join_all(beats).await.into_iter().collect();
+
     for (ttl, beat) in &beats {
-        let until = common.now().saturating_add(ttl.as_duration());
-        heartbeats.extend(beat.iter().map(|beat| (*ttl, (beat.0, until))));
+        let expires_at = common.now().saturating_add(ttl.as_duration());
+        heartbeats.extend(beat.iter().map(|beat| (*ttl, (beat.0, expires_at))));
     }
+
     ttls.iter().map(|ttl| beats[ttl].clone()).collect()
 }
 
-async fn beat(link: &Link, known: Option<Heartbeat>, ttl: Ttl) -> Result<Beat, BackendError> {
+/// Extends the `current` heartbeat. If there is none or it cannot be extended, the server starts a
+/// new one with the random id that is sent along.
+async fn beat(link: &Link, current: Option<Heartbeat>, ttl: Ttl) -> Result<Beat, BackendError> {
     let params: &[Param<'_>] = &[
-        (&known, Type::INT8),
+        (&current, Type::INT8),
         (&rand::random::<Heartbeat>(), Type::INT8),
         (&i64::from(ttl.as_millis()), Type::INT8),
     ];
-    let asked = link.call(|connection| async move { connection.call(Call::Beat, params).await });
-    Ok(Arc::new(asked.await?.response))
+
+    let call = link.call(|connection| async move { connection.call(Call::Beat, params).await });
+    Ok(Arc::new(call.await?.response))
 }
 
 async fn renew_rows(link: &Link, rows: Vec<(Ttl, Value)>) -> Vec<Result<Verdict, BackendError>> {
-    let (count, longest) = (
-        rows.len(),
-        rows.iter().map(|(ttl, _)| ttl.as_millis()).max(),
-    );
-    let longest: &[Param<'_>] = &[(&longest.map(i64::from), Type::INT8)];
+    let count = rows.len();
+    let max_ttl_ms = rows.iter().map(|(ttl, _)| ttl.as_millis()).max();
+    let params: &[Param<'_>] = &[(&max_ttl_ms.map(i64::from), Type::INT8)];
     let rows: &Value = &rows.into_iter().map(|(_, row)| row).collect();
-    let asked = link.call(|connection| async move {
+
+    let call = link.call(|connection| async move {
         connection
-            .for_all::<Vec<Verdict>>(Call::Renew, rows, longest)
+            .for_all::<Vec<Verdict>>(Call::Renew, rows, params)
             .await
     });
-    match asked.await {
-        Ok(asked) => asked.response.into_iter().map(Ok).collect(),
+    match call.await {
+        Ok(result) => result.response.into_iter().map(Ok).collect(),
         Err(error) => batcher::for_each(error, count),
     }
 }

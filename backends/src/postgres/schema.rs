@@ -1,12 +1,15 @@
-//! The tables and functions: their SQL, and its installation.
+//! The SQL that defines the tables and functions, and the code that installs it.
 
 use tokio_postgres::{Client, error::SqlState, types::Type};
 
 use super::{config::SchemaName, errors::Failure};
 
-/// The version of the schema that the SQL files create. This code uses no other: see `the_text_is_that_of_the_version`.
+/// The schema version that the SQL files create, and the only one that this code accepts. The test
+/// `sql_digest_matches_the_schema_version` ties it to the contents of the files.
 const VERSION: i32 = 1;
 
+/// The SQL files, in the order in which they must run. They refer to the schema as `"pawl"`, which
+/// is replaced with the configured name.
 const FILES: [&str; 5] = [
     include_str!("schema/tables.sql"),
     include_str!("schema/epochs.sql"),
@@ -15,16 +18,19 @@ const FILES: [&str; 5] = [
     include_str!("schema/upkeep.sql"),
 ];
 
-/// The SQL for a schema of this name, for an administrator. It is one transaction, and can be run repeatedly.
+/// Returns the SQL with which an administrator can create the schema. It runs as one transaction,
+/// and is idempotent.
 pub fn schema_sql(schema: &SchemaName) -> String {
     let sql = FILES.concat().replace("\"pawl\"", &schema.quoted());
     format!("BEGIN;\n{sql}COMMIT;\n")
 }
 
-/// The GRANTs for a role that did not create the schema, for an administrator.
+/// Returns the `GRANT` statements with which an administrator lets `role` use a schema that it did
+/// not create.
 pub fn grants_sql(schema: &SchemaName, role: &str) -> String {
     let schema = schema.quoted();
     let role = format!("\"{}\"", role.replace('"', "\"\""));
+
     format!(
         "GRANT USAGE ON SCHEMA {schema} TO {role};\n\
          GRANT SELECT ON {schema}.schema_version, {schema}.holds TO {role};\n\
@@ -34,8 +40,13 @@ pub fn grants_sql(schema: &SchemaName, role: &str) -> String {
     )
 }
 
-/// Creates the schema if it is missing. Fails if its version is unknown, and changes nothing then. Sidecars that start at the same time do so one after another.
-/// `was_used`: whether this process has used the schema before. Then its tables were dropped, and may have had holds.
+/// Creates the schema if it is missing. If several sidecars start at the same time, an advisory
+/// lock serializes them.
+///
+/// `was_used` says whether this process has used the schema before. If it has and the tables are
+/// missing now, they were dropped and holds may have been lost with them.
+///
+/// Fails without changing anything if the schema has a different version.
 pub(super) async fn ensure(
     client: &Client,
     schema: &SchemaName,
@@ -45,17 +56,21 @@ pub(super) async fn ensure(
     if has_tables && is_current(client, schema).await? {
         return Ok(());
     }
+
     let quoted = schema.quoted();
-    // An error leaves the transaction open, and the connection is closed then.
+    // An error leaves this transaction open. That is harmless, because the caller then closes the
+    // connection.
     client
         .batch_execute(&format!(
             "BEGIN; SET LOCAL synchronous_commit = on; SET LOCAL pawl.was_used = {was_used}; \
              SELECT pg_catalog.pg_advisory_xact_lock(pg_catalog.hashtextextended('pawl schema {quoted}', 0))"
         ))
         .await?;
-    let made = async {
-        // Read from the catalog, because `to_regclass` may use a cache that is older than the lock.
-        let row = client
+
+    let install = async {
+        // Query the catalog directly, because `to_regclass` may use a cache that was filled
+        // before the lock was taken.
+        let rows = client
             .query_typed(
                 "SELECT EXISTS (SELECT FROM pg_catalog.pg_class c \
                  JOIN pg_catalog.pg_namespace n ON n.oid = c.relnamespace \
@@ -63,14 +78,16 @@ pub(super) async fn ensure(
                 &[(&schema.as_str(), Type::TEXT)],
             )
             .await?;
-        let is_there = row.first().is_some_and(|row| row.get(0));
-        if !(is_there && is_current(client, schema).await?) {
+        let has_version_table = rows.first().is_some_and(|row| row.get(0));
+
+        if !(has_version_table && is_current(client, schema).await?) {
             let sql = FILES.concat().replace("\"pawl\"", &quoted);
             client.batch_execute(&sql).await?;
         }
         Ok::<_, Failure>(client.batch_execute("COMMIT").await?)
     };
-    match made.await {
+
+    match install.await {
         Err(Failure::Server(source))
             if source.code() == Some(&SqlState::INSUFFICIENT_PRIVILEGE) =>
         {
@@ -83,7 +100,7 @@ pub(super) async fn ensure(
     }
 }
 
-/// Whether the schema is complete. Fails if it has another version than [`VERSION`].
+/// Returns whether the schema is fully installed. Fails if its version differs from [`VERSION`].
 async fn is_current(client: &Client, schema: &SchemaName) -> Result<bool, Failure> {
     let sql = format!(
         "SELECT max(version) FROM {}.schema_version",
@@ -94,6 +111,7 @@ async fn is_current(client: &Client, schema: &SchemaName) -> Result<bool, Failur
         .first()
         .ok_or(Failure::Protocol("no version"))?
         .try_get(0)?;
+
     match version {
         None => Ok(false),
         Some(VERSION) => Ok(true),
@@ -126,20 +144,21 @@ mod tests {
         assert!(docs.contains("cat tables.sql epochs.sql helpers.sql calls.sql upkeep.sql | psql"));
     }
 
-    /// Existing databases keep the functions that they have, so a new text needs a new version once there is a release.
+    /// Existing databases keep the functions that they were installed with. After the first
+    /// release, any change to the SQL therefore needs a new version.
     #[test]
     fn the_text_is_that_of_the_version() {
         let digest = Sha256::digest(FILES.concat())
             .iter()
-            .fold(String::new(), |text, byte| format!("{text}{byte:02x}"));
+            .fold(String::new(), |hex, byte| format!("{hex}{byte:02x}"));
         assert_eq!(
             (VERSION, &*digest),
             (
                 1,
-                "1b48c4e88b06cbda7147abaf06d1425602449b100fc0907ddb2f0b41cb222a8a"
+                "cf97458185e20f025cf2b05d5c26bc904db193eb98c04a8a48fb7e3dcd6c2c3d"
             ),
-            "the SQL changed. Before the first release, put the new digest here. After it, raise VERSION and the versions in the \
-             SQL, and decide what becomes of existing schemas."
+            "the SQL has changed. Before the first release, just update the digest. After it, also \
+             raise VERSION and the versions in the SQL, and decide how to migrate existing schemas."
         );
     }
 

@@ -1,4 +1,5 @@
-//! Background work: keeps the connections up, deletes expired rows, and records the policy's longest ttl at the server.
+//! Background maintenance: keeps the connections open, purges expired rows, and records the
+//! policy's maximum ttl at the server.
 
 use std::{sync::Arc, time::Duration};
 
@@ -10,18 +11,20 @@ use tokio_postgres::types::Type;
 use super::{Postgres, PostgresMode, advisory::show_holds, calls::Call};
 use crate::sink::EventSubscription;
 
-/// How often expired rows are deleted, and how many per table in one step.
+/// How often expired rows are deleted.
 const PURGE: Duration = Duration::from_mins(1);
+/// The maximum number of rows that one purge deletes from each table.
 const PURGE_MOST: i64 = 500;
 
-/// The pause while there are more rows to delete.
+/// The shorter interval between purges while there are more rows to delete.
 const PAUSE: Duration = Duration::from_secs(1);
 
 impl Postgres {
-    /// Never returns. Safe to drop at any time.
+    /// Runs all background tasks of the backend. Never returns, and is safe to cancel at any time.
     pub(super) async fn keep_up(&self, events: Arc<dyn EventHandler>) {
         let _subscription = EventSubscription::new(Arc::clone(&self.common.events), events);
-        let shown = async {
+
+        let mirror = async {
             if self.common.config.mode == PostgresMode::Row {
                 return;
             }
@@ -33,27 +36,34 @@ impl Postgres {
                 }
             }
         };
-        let links = join_all(self.holds.iter().map(|holds| holds.link.maintain()));
-        tokio::join!(links, shown, self.keep_purged());
+
+        let connections = join_all(self.holds.iter().map(|holds| holds.link.maintain()));
+        tokio::join!(connections, mirror, self.keep_purged());
     }
 
     async fn keep_purged(&self) {
-        let mut pause = PURGE.mul_f64(rand::random::<f64>());
+        // A random initial delay keeps sidecars that start together from purging together.
+        let mut delay = PURGE.mul_f64(rand::random::<f64>());
+
         loop {
-            let _raised = timeout(pause, self.max_ttl_raised.notified()).await;
+            let _raised = timeout(delay, self.max_ttl_raised.notified()).await;
+
             let now = self.common.now();
             self.common.repeated.lock().retain(|_, until| now < *until);
             self.common.held.forget_ended(now);
+
             let purged = self.first().call(|connection| async move {
-                // Recorded each time, because the server drops values that are older than yesterday.
+                // Record the maximum ttl every time, because the server only remembers the values
+                // from today and yesterday.
                 connection.finish(connection.allow_ttl()).await?;
                 connection
                     .call::<i64>(Call::Purge, &[(&PURGE_MOST, Type::INT8)])
                     .await
             });
             let purged = timeout(PURGE, purged).await;
+
             let has_more = matches!(purged, Ok(Ok(deleted)) if deleted.response >= PURGE_MOST);
-            pause = if has_more { PAUSE } else { PURGE };
+            delay = if has_more { PAUSE } else { PURGE };
         }
     }
 }

@@ -1,4 +1,4 @@
-//! The backend's calls as Redis commands: one script each.
+//! Translates each backend call into one script invocation.
 
 use std::{fmt::Display, time::Duration};
 
@@ -24,35 +24,38 @@ use super::{
 };
 use crate::Scope;
 
-/// How long the highest token of a fence is kept after its last use.
+/// How long a fence is kept after its last use.
 const FENCE_MEMORY: Duration = Duration::from_hours(30 * 24);
 
-/// The suffixes of a lock's head and entries, which are the scripts' `KEYS`.
+/// The suffixes of a lock's head and entries, which the scripts receive as `KEYS`.
 const SUFFIXES: [&str; 2] = ["", ":e"];
 const FENCE_SUFFIX: &str = ":f";
 const MARK_SUFFIX: &str = ":d";
 
-/// The key that the probe uses: no lock has an empty one.
+/// The key that the probe script uses. No real lock has an empty key.
 pub(super) const PROBE_KEY: &str = "";
 
-/// Builds and sends the commands of one scope.
+/// Builds and sends the script invocations for one scope.
 pub(crate) struct Calls {
-    /// The start of all names, up to the key.
+    /// The part of every Redis key name that precedes the lock's key.
     prefix: String,
+    /// The suffix of this sidecar's channel: its id in hexadecimal.
     channel: String,
+    /// How long a head is kept after its last use, in milliseconds.
     remember: u64,
 }
 
-/// The role of a server.
+/// How a server takes part in granting locks.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Server {
-    /// It decides alone.
+    /// The server decides on its own.
     Alone,
-    /// It is one node of a quorum. Its keys have another prefix, so that both kinds of policies can use one server.
+    /// The server is one Redlock node. Its keys have a different prefix, so that `redis` and
+    /// `redlock` policies can share a server.
     Node,
 }
 
-/// The channel on which scripts publish hints to a sidecar.
+/// Returns the channel on which scripts publish hints for a sidecar.
 pub(crate) fn channel(process: u64) -> String {
     format!("pawl:ch:{process:016x}")
 }
@@ -69,18 +72,21 @@ impl Calls {
         }
     }
 
-    /// A name of a lock. The server treats names as bytes, so nothing is escaped: the last brace ends the key, and the hash tag
-    /// is the same for all suffixes.
+    /// Formats the name of one of a lock's Redis keys.
+    ///
+    /// The server treats names as bytes, so nothing is escaped. The last closing brace ends the
+    /// lock's key, and the hash tag is the same for all suffixes.
     fn name(&self, key: &str, suffix: &str) -> impl Display {
         std::fmt::from_fn(move |f| write!(f, "{}{key}}}{suffix}", self.prefix))
     }
 
-    /// The slot of a Redis Cluster in which all names of a lock are.
+    /// Returns the cluster hash slot that contains all Redis keys of a lock.
     pub(super) fn slot(&self, key: &str) -> u16 {
         slot::of(&self.name(key, "").to_string())
     }
 
-    /// Invokes a script on some locks, with the argument that all scripts begin with.
+    /// Starts an invocation with the Redis keys of the given locks, and with the first argument
+    /// that all lock scripts take.
     fn on(&self, script: &'static Script, keys: &[&str]) -> Invocation {
         let mut invocation = Invocation::new(script, keys.len() * SUFFIXES.len());
         for key in keys {
@@ -88,37 +94,38 @@ impl Calls {
                 invocation.arg(self.name(key, suffix));
             }
         }
+
         invocation.arg(self.remember);
         invocation
     }
 
-    /// The words that describe a hold in a claim (`scripts/prelude.lua`).
+    /// Formats a claim without its `IDLE` field (see `scripts/prelude.lua`).
     fn claim(&self, mode: LockMode, ttl: Ttl, hold: HoldId, owner: &Owner) -> impl Display {
         let mode = if mode == LockMode::Shared { 's' } else { 'x' };
-        let (ttl, channel) = (ttl.as_millis(), &self.channel);
+        let ttl = ttl.as_millis();
+        let channel = &self.channel;
         std::fmt::from_fn(move |f| write!(f, "{mode} {ttl} {hold} {channel} {owner}"))
     }
 
-    /// Adds the arguments of an attempt: its claim, its terms, and the token that the caller proposes.
+    /// Adds the arguments of an attempt: its claim, its queueing options, and the proposed token.
     fn attempt(&self, script: &mut Invocation, request: &AcquireRequest, proposed: Option<u64>) {
         let claim = self.claim(request.mode, request.ttl, request.hold, &request.owner);
         script.arg(format_args!("{} {claim}", u8::from(request.may_idle)));
+
         let order = match request.order {
             QueueOrder::Fifo => "fifo",
             QueueOrder::Any => "any",
         };
         let delay = millis(request.lock_delay);
         match request.queue_entry {
-            Some(QueueEntry {
-                age,
-                ttl: keep,
-                sequence: request,
-            }) => {
-                let (age, keep) = (millis(age), millis(keep));
-                script.arg(format_args!("{order} {delay} {age} {keep} {request}"))
+            Some(QueueEntry { age, ttl, sequence }) => {
+                let age = millis(age);
+                let ttl = millis(ttl);
+                script.arg(format_args!("{order} {delay} {age} {ttl} {sequence}"))
             }
             None => script.arg(format_args!("{order} {delay}")),
         };
+
         if let Some(proposed) = proposed {
             script.arg(proposed);
         }
@@ -146,16 +153,22 @@ impl Calls {
         renewed.pop().flatten().ok_or_else(reply::not_understood)
     }
 
-    /// Extends several holds in one command. In a cluster their keys must be in one slot. An answer is `None` if that renewal
-    /// failed: [`Calls::renew`] returns the reason.
+    /// Extends several holds with one command. In a cluster, their keys must share a hash slot.
+    ///
+    /// A response is `None` if that renewal failed. Retry it with [`ScriptClient::renew`] to get
+    /// the error.
     pub(super) async fn renew_all(
         &self,
         connection: &Connection,
         requests: &[RenewRequest],
         proposed: Option<u64>,
     ) -> Result<Vec<Option<RenewResponse>>, BackendError> {
-        let keys: Vec<&str> = requests.iter().map(|one| one.key.as_str()).collect();
+        let keys: Vec<&str> = requests
+            .iter()
+            .map(|request| request.key.as_str())
+            .collect();
         let mut script = self.on(&RENEW, &keys);
+
         for request in requests {
             let claim = self.claim(request.mode, request.ttl, request.hold, &request.owner);
             match proposed {
@@ -164,11 +177,12 @@ impl Calls {
                 None => script.arg(format_args!("clock {claim}")),
             };
         }
+
         let answer = connection.invoke(&script).await?;
         reply::read(&answer, |text| reply::renewed(text, requests.len()))
     }
 
-    /// Releases a hold, and makes the attempt `next` in the same step.
+    /// Releases a hold, and tries the attempt `next` in the same step.
     pub(crate) async fn release(
         &self,
         connection: &Connection,
@@ -181,11 +195,12 @@ impl Calls {
         if let Some(next) = next {
             self.attempt(&mut script, next, proposed);
         }
+
         let answer = connection.invoke(&script).await?;
         reply::read(&answer, |text| reply::released(text, next.is_some()))
     }
 
-    /// Releases a hold, and keeps its key closed for [`ReleaseRequest::remaining_min_hold`].
+    /// Releases a hold, but keeps its key closed for [`ReleaseRequest::remaining_min_hold`].
     pub(crate) async fn rest(
         &self,
         connection: &Connection,
@@ -195,6 +210,7 @@ impl Calls {
         script
             .arg(request.hold)
             .arg(millis(request.remaining_min_hold));
+
         let answer = connection.invoke(&script).await?;
         reply::read(&answer, |text| reply::released(text, false))
     }
@@ -209,14 +225,16 @@ impl Calls {
         for suffix in SUFFIXES.into_iter().chain([MARK_SUFFIX]) {
             script.arg(self.name(key.as_str(), suffix));
         }
+
         script.arg(self.remember);
         if let Some(NewMark { hold, token, keep }) = new {
             script.arg(hold).arg(token).arg(millis(keep));
         }
+
         reply::read(&connection.invoke(&script).await?, reply::marked)
     }
 
-    /// Undoes a grant that has no majority, without waking waiters.
+    /// Undoes a grant that did not reach a majority, without waking any waiters.
     pub(crate) async fn take_back(
         &self,
         connection: &Connection,
@@ -226,7 +244,8 @@ impl Calls {
         connection.invoke(script.arg(request.hold)).await.map(drop)
     }
 
-    /// Asks for a number for a hold ([`pawl_lock::quorum::raise`]); answers the one that it has now, if it is there.
+    /// Requests a token for a hold (see [`pawl_lock::quorum::raise`]). Returns the token that the
+    /// hold has afterwards, or `None` if the hold does not exist.
     pub(crate) async fn raise(
         &self,
         connection: &Connection,
@@ -270,7 +289,7 @@ impl Calls {
         reply::read(&connection.invoke(&script).await?, reply::fenced)
     }
 
-    /// Runs every command that scripts use, so that a missing permission is found early.
+    /// Runs every command that the scripts use, so that a missing permission is detected early.
     pub(crate) async fn probe(&self, connection: &Connection) -> Result<Probed, BackendError> {
         let mut script = self.on(&PROBE, &[PROBE_KEY]);
         script.arg(&self.channel);
@@ -278,7 +297,8 @@ impl Calls {
     }
 }
 
-/// Milliseconds, at most 100 years: scripts add them to the clock, and the server limits expiries.
+/// Converts a duration to milliseconds, capped at 100 years. Scripts add the result to the clock,
+/// and the server rejects expiries that are too large.
 fn millis(duration: Duration) -> u64 {
     const MAX_MILLIS: u64 = 100 * 365 * 24 * 3600 * 1000;
     u64::try_from(duration.as_millis()).map_or(MAX_MILLIS, |millis| millis.min(MAX_MILLIS))
@@ -294,11 +314,15 @@ mod tests {
 
     proptest! {
         #[test]
-        fn no_key_is_called_as_another_with_a_suffix((one, other) in odd_keys()) {
+        fn redis_key_names_of_different_locks_never_collide((one, other) in odd_keys()) {
             let team = Namespace::try_new("team").unwrap();
             let scope = Scope::of(&team, &PolicyName::try_new("p").unwrap());
             let calls = Calls::new(&scope, 0, Duration::ZERO, Server::Alone);
-            let names = |key| ["", SUFFIXES[1], FENCE_SUFFIX, MARK_SUFFIX].map(|suffix| calls.name(key, suffix).to_string());
+            let names = |key| {
+                ["", SUFFIXES[1], FENCE_SUFFIX, MARK_SUFFIX]
+                    .map(|suffix| calls.name(key, suffix).to_string())
+            };
+
             let others = [names(other.as_str()), names(PROBE_KEY)].concat();
             prop_assert!(names(one.as_str()).iter().all(|name| !others.contains(name)));
         }

@@ -1,14 +1,19 @@
-//! A Redis Cluster: one [`Redis`] for each primary, and the map from a key to the one that serves it.
+//! The Redis Cluster backend: one [`RedisBackend`] for each primary, and a map from hash slots to
+//! primaries.
 //!
-//! All names of one lock have one hash tag, so they lie in one slot and on one node.
+//! All Redis keys of a lock share a hash tag, so they are in the same hash slot and on the same
+//! node.
 //!
-//! * **`MOVED`** names the new owner of a slot: the map is changed, and the call is repeated there.
-//! * **`ASK` and `TRYAGAIN`** mean that the slot is being moved just now. A script needs both names of a lock at one node, so
-//!   the call is repeated until the slot has arrived, for a second at most. A small slot takes milliseconds. A lease ends if the
-//!   move takes longer than the rest of its ttl.
-//! * **A node that cannot be reached** makes the sidecar ask the others for the map: its replica may be the primary now.
+//! * **`MOVED`** names the new owner of a slot. The map is updated, and the call is retried there.
+//! * **`ASK` and `TRYAGAIN`** mean that the slot is being migrated. A script needs both Redis keys
+//!   of a lock on the same node, so the call is retried until the migration has finished, for at
+//!   most one second. A small slot migrates in milliseconds. A lease is lost if the migration takes
+//!   longer than its remaining ttl.
+//! * **An unreachable node** triggers a refresh of the map from the other nodes, because its
+//!   replica may have been promoted.
 //!
-//! Only calls that had no effect are repeated here. Hints are published to all nodes, so each node's connection receives them.
+//! This module only retries calls that were not applied. The cluster forwards hints to all nodes,
+//! so they arrive on each node's connection.
 //!
 //! Source: <https://redis.io/docs/latest/operate/oss_and_stack/reference/cluster-spec/>.
 
@@ -46,38 +51,44 @@ use map::{Map, read};
 mod errors;
 mod map;
 
-/// How long a call is repeated while its slot moves.
+/// How long a call is retried while its slot is being migrated.
 const REPEATED_FOR: Duration = Duration::from_secs(1);
-/// The first pause between repetitions; each is twice as long as the last.
+/// The pause before the first retry. It doubles with each further retry.
 const FIRST_PAUSE: Duration = Duration::from_millis(5);
-/// How long one node may take to say who serves what.
+/// How long one node may take to respond to `CLUSTER SLOTS`. Also the interval between refreshes
+/// while no node is known.
 const PATIENCE: Duration = Duration::from_secs(1);
-/// How soon the nodes are asked again.
+/// The minimum time between two refreshes of the slot map.
 const ASK_AFTER: Duration = Duration::from_millis(200);
-/// How often they are asked without a reason, so that waiters hear of new nodes.
+/// How often the slot map is refreshed in the background, so that waiters receive hints from new
+/// nodes.
 const ASK_EVERY: Duration = Duration::from_mins(1);
 
-/// A backend on a Redis Cluster.
+/// A backend that stores locks in a Redis Cluster.
 pub struct RedisCluster {
-    /// What all nodes have in common.
+    /// The configuration that all nodes share.
     config: RedisConfig,
-    /// The nodes that the policy names, `host:port` each.
+    /// The nodes listed in the policy, each as `host:port`.
     seeds: Vec<String>,
     scope: Scope,
     process: u64,
+    /// Only used to compute the hash slots of keys. Each node has its own client for calls.
     names: Calls,
     map: Mutex<Map<Arc<Redis>>>,
-    /// When the nodes were asked last, held while they are.
+    /// When the slot map was last refreshed. The mutex is held during a refresh.
     asked: AsyncMutex<Option<Instant>>,
+    /// Notified when the slot map changes.
     changed: Notify,
 }
 
 impl RedisCluster {
-    /// A backend that connects at its first call. `nodes` are some of the cluster's nodes, `host:port` each; the URL of
-    /// `config` is not used. `process` is 64 random bits that no other sidecar has.
+    /// Creates a backend that connects on its first call.
+    ///
+    /// `nodes` lists some of the cluster's nodes, each as `host:port`. The URL in `config` is
+    /// ignored. `sidecar_id` is 64 random bits that identify this sidecar.
     ///
     /// # Errors
-    /// [`InvalidUrl`] if a node is not `host:port`.
+    /// Returns [`InvalidUrlError`] if a node is not of the form `host:port`.
     pub fn new(
         config: RedisConfig,
         nodes: Vec<String>,
@@ -94,9 +105,11 @@ impl RedisCluster {
             asked: AsyncMutex::default(),
             changed: Notify::new(),
         };
+
         for node in &cluster.seeds {
             cluster.config_of(node).endpoint()?;
         }
+
         Ok(cluster)
     }
 
@@ -112,7 +125,7 @@ impl RedisCluster {
         }
     }
 
-    /// The node at an address, which was known before or is new.
+    /// Returns the known node with this address, or creates a new one.
     fn node(
         &self,
         known: &HashMap<String, Arc<Redis>>,
@@ -121,6 +134,7 @@ impl RedisCluster {
         if let Some(node) = known.get(address) {
             return Ok(Arc::clone(node));
         }
+
         let node = Redis::node(self.config_of(address), self.scope.clone(), self.process);
         node.map(Arc::new).map_err(|error| {
             BackendError::new(
@@ -133,11 +147,13 @@ impl RedisCluster {
         })
     }
 
-    /// The node that serves a slot, if the map says so. It is asked for where there is none.
+    /// Returns the node that serves a slot. Refreshes the map first if it has no owner for the
+    /// slot.
     async fn owner(&self, slot: u16) -> Result<Arc<Redis>, BackendError> {
         if let Some(node) = self.map.lock().owner(slot) {
             return Ok(node);
         }
+
         self.ask_for_map().await?;
         self.map.lock().owner(slot).ok_or_else(|| {
             BackendError::new(
@@ -148,7 +164,8 @@ impl RedisCluster {
         })
     }
 
-    /// Makes a call at the node that serves `key`, and again where it had no effect because the key moved.
+    /// Runs a call on the node that serves `key`. Retries the call if it was not applied because
+    /// the slot has moved or is being migrated.
     async fn at_owner<T, F>(
         &self,
         key: &Key,
@@ -160,12 +177,14 @@ impl RedisCluster {
         let slot = self.names.slot(key.as_str());
         let start = Instant::now();
         let mut pause = FIRST_PAUSE;
+
         loop {
             let node = self.owner(slot).await?;
             let error = match call(Arc::clone(&node)).await {
                 Err(error) if error.outcome() == CallOutcome::NotApplied => error,
                 answer => return answer,
             };
+
             let is_late = start.elapsed() > REPEATED_FOR;
             match redirect(&error) {
                 Some(Redirect::Moved(address)) if !is_late => self.assign(slot, &address)?,
@@ -174,7 +193,7 @@ impl RedisCluster {
                     pause *= 2;
                 }
                 None if error.category() == ErrorCategory::Connection => {
-                    // Another node may serve its slots by now.
+                    // Another node may have taken over the slots of the unreachable one.
                     self.ask_for_map().await?;
                     let owner = self.owner(slot).await?;
                     if is_late || Arc::ptr_eq(&owner, &node) {
@@ -186,22 +205,26 @@ impl RedisCluster {
         }
     }
 
-    /// One slot has another owner. Others probably have, too: the next call for the map learns it.
+    /// Records a slot's new owner. Other slots have probably moved too, which the next refresh will
+    /// show.
     fn assign(&self, slot: u16, address: &str) -> Result<(), BackendError> {
         let mut map = self.map.lock();
         let node = self.node(map.nodes(), address)?;
         map.assign(slot, address, node);
         drop(map);
+
         self.changed.notify_one();
         Ok(())
     }
 
-    /// Asks one node after another who serves what, unless that was asked a moment ago. Cancel safe.
+    /// Fetches the slot map from the first node that responds, unless it was refreshed a moment
+    /// ago. Cancel safe.
     async fn ask_for_map(&self) -> Result<(), BackendError> {
         let mut asked = self.asked.lock().await;
         if asked.is_some_and(|at| at.elapsed() < ASK_AFTER) {
             return Ok(());
         }
+
         let known: Vec<String> = self.map.lock().nodes().keys().cloned().collect();
         let mut failure = None;
         for address in known.iter().chain(&self.seeds) {
@@ -215,6 +238,7 @@ impl RedisCluster {
                     }
                     *map = Map::new(&ranges, nodes);
                     drop(map);
+
                     *asked = Some(Instant::now());
                     self.changed.notify_one();
                     return Ok(());
@@ -222,6 +246,7 @@ impl RedisCluster {
                 Err(error) => failure = Some(error),
             }
         }
+
         *asked = Some(Instant::now());
         Err(failure.unwrap_or_else(|| {
             BackendError::new(
@@ -232,6 +257,7 @@ impl RedisCluster {
         }))
     }
 
+    /// Sends `CLUSTER SLOTS` to one node, over a temporary connection.
     async fn ask_node(&self, address: &str) -> Result<map::Ranges, BackendError> {
         let endpoint = self.config_of(address).endpoint().map_err(|error| {
             BackendError::new(
@@ -244,6 +270,7 @@ impl RedisCluster {
             kind: Kind::ClusterNode,
             ..endpoint
         };
+
         let asked = async {
             let connection = Link::new(endpoint, None).connection().await?;
             let mut command = redis::Cmd::new();
@@ -260,15 +287,18 @@ impl RedisCluster {
                 format!("the node {address} of the Redis Cluster does not answer"),
             ))
         })?;
+
         read(&answer, address).ok_or_else(super::reply::not_understood)
     }
 
-    /// Keeps the connections to all primaries, those of a new map too.
+    /// Maintains a connection to every primary, following changes of the slot map. Never returns.
     async fn keep_up(&self, events: Arc<dyn EventHandler>) {
         let mut running = FuturesUnordered::new();
         let mut handles: HashMap<String, AbortHandle> = HashMap::new();
         loop {
             let nodes = self.map.lock().nodes().clone();
+
+            // Stop the nodes that have left the map, and start the new ones.
             handles.retain(|address, handle| {
                 let stays = nodes.contains_key(address);
                 if !stays {
@@ -283,11 +313,12 @@ impl RedisCluster {
                     handle
                 });
             }
-            let is_known = !handles.is_empty();
-            let pause = if is_known { ASK_EVERY } else { PATIENCE };
+
+            let has_nodes = !handles.is_empty();
+            let pause = if has_nodes { ASK_EVERY } else { PATIENCE };
             tokio::select! {
                 () = self.changed.notified() => {}
-                // Only those that were aborted end.
+                // A node's future only completes when it has been aborted.
                 Some(_) = running.next() => {}
                 () = sleep(pause) => drop(self.ask_for_map().await),
             }
@@ -344,14 +375,17 @@ impl Backend for RedisCluster {
             .await
     }
 
-    /// The findings of all nodes, each reason once.
+    /// Returns the findings of all nodes, with at most one finding for each reason.
     async fn check(&self) -> Result<Vec<Finding>, BackendError> {
         self.ask_for_map().await?;
         let nodes: Vec<Arc<Redis>> = self.map.lock().nodes().values().cloned().collect();
         let checked = join_all(nodes.iter().map(|node| node.check_server())).await;
-        let mut findings: Vec<Finding> = Vec::new();
+
+        // The probe script can only run on the node that serves its key.
         let probe = self.owner(self.names.slot(PROBE_KEY)).await?;
         let probed = probe.check_rights().await?;
+
+        let mut findings: Vec<Finding> = Vec::new();
         for found in checked.into_iter().chain([Ok(probed)]) {
             for finding in found? {
                 if findings.iter().all(|known| known.reason != finding.reason) {
@@ -359,6 +393,7 @@ impl Backend for RedisCluster {
                 }
             }
         }
+
         Ok(findings)
     }
 

@@ -1,68 +1,71 @@
-//! The configuration of the backend.
+//! The configuration of the Redis backend, and the parser for its URL.
 
-use std::time::Duration;
-
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use super::connection::{Address, CredentialsSource, Endpoint, Kind, Sentinels, TlsSource};
 
-/// The configuration of a [`super::Redis`].
+/// The configuration of a [`super::RedisBackend`].
 #[derive(Clone)]
 pub struct RedisConfig {
-    /// `redis://host:port/database`, `rediss://…` for TLS, or `unix:///path?db=database` for a Unix socket. The port is 6379
-    /// and the database 0 if they are left out. Neither a user nor a password may be in it.
+    /// `redis://host:port/database`, `rediss://…` for TLS, or `unix:///path?db=database` for a Unix
+    /// socket. The port defaults to 6379 and the database to 0. The URL must not contain a user or
+    /// a password.
     pub url: String,
-    /// The Sentinels that name the server, if `url` does not.
+    /// The Sentinels at which the primary is looked up. If this is set, `url` is ignored.
     pub sentinel: Option<SentinelConfig>,
-    /// Asked before each connection is made, so that a rotated password is used.
+    /// The credentials. They are read for each new connection, so a rotated password is picked up.
     pub credentials: CredentialsSource,
-    /// Asked before each TLS connection is made. Needed for `rediss://`; there is no way back to plain text.
+    /// The TLS configuration, read for each new connection. Required for `rediss://`, which never
+    /// falls back to plain text.
     pub tls: Option<TlsSource>,
-    /// How many replicas must have a grant or renewal before it is answered.
+    /// How many replicas must confirm a grant or renewal before it succeeds.
     pub wait_replicas: u32,
-    /// How long they may take, at most; never more than a quarter of the ttl.
+    /// How long to wait for the replicas. The wait is also capped at a quarter of the ttl.
     pub replica_timeout: Duration,
-    /// Whether locks are given although the server may evict them (`maxmemory-policy` other than `noeviction`).
+    /// Whether to grant locks even though the server may evict them (`maxmemory-policy` other than
+    /// `noeviction`).
     pub allow_eviction: bool,
-    /// How long the last token of a key is kept after the key's last use. Tokens climb even if the server's clock is set back
-    /// by up to this much. The hold is stored with the token, so it must be longer than any ttl and its lock delay.
+    /// How long a key's last token is kept after the key's last use. Tokens keep increasing even if
+    /// the server's clock is set back by this much. The hold is stored together with the token, so
+    /// this must be longer than any ttl plus its lock delay.
     pub remember: Duration,
-    /// How long making a connection may take, with TLS and authentication.
+    /// The timeout for dialing, including TLS and authentication.
     pub connect_timeout: Duration,
 }
 
-/// The Sentinels of a primary. They are reached with the TLS of the primary, if it has any.
+/// The Sentinels that monitor a primary. Connections to them use the primary's TLS configuration,
+/// if it has one.
 #[derive(Clone)]
 pub struct SentinelConfig {
-    /// The primary's name in their configuration.
+    /// The primary's name in the Sentinels' configuration.
     pub primary: String,
-    /// Their addresses, `host:port` each.
+    /// The Sentinels' addresses, each as `host:port`.
     pub nodes: Vec<String>,
-    /// The number of the database at the primary.
+    /// The number of the database to select on the primary.
     pub database: u32,
-    /// The login at the Sentinels.
+    /// The credentials for the Sentinels, which may differ from the primary's.
     pub credentials: CredentialsSource,
 }
 
-/// Why a URL does not name a server.
+/// The reason why a Redis URL is invalid.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum InvalidUrl {
-    /// It has another form.
+    /// The URL matches none of the supported forms.
     #[error("the URL must be redis://host:port/database or unix:///path/of/the.sock")]
     Form,
-    /// It has another scheme.
+    /// The scheme is not `redis`, `rediss` or `unix`.
     #[error("the URL's scheme must be redis, rediss or unix")]
     Scheme,
-    /// It contains credentials, which belong into a Secret.
+    /// The URL contains credentials, which belong in a Secret.
     #[error("the URL contains a user or a password: use credentialsSecretRef")]
     Credentials,
-    /// It asks for TLS, and there is no TLS configuration.
+    /// The scheme is `rediss`, but there is no TLS configuration.
     #[error("the URL asks for TLS, which is not configured")]
     NoTls,
 }
 
 impl RedisConfig {
-    /// The defaults for a server: no password, no TLS, no waiting for replicas.
+    /// Returns the default configuration: no password, no TLS, and no waiting for replicas.
     pub fn new(url: impl Into<String>) -> Self {
         Self {
             url: url.into(),
@@ -77,14 +80,15 @@ impl RedisConfig {
         }
     }
 
-    /// The server's address and how to reach it.
+    /// Returns the server's address and the settings for connecting to it.
     ///
     /// # Errors
-    /// [`InvalidUrl`].
+    /// Returns [`InvalidUrlError`] if the URL or the address of a Sentinel is invalid.
     pub fn endpoint(&self) -> Result<Endpoint, InvalidUrl> {
         if let Some(sentinel) = &self.sentinel {
             return self.primary(sentinel);
         }
+
         let (address, database) = match self.url.strip_prefix("unix://") {
             Some(socket) => at_socket(socket)?,
             None => at_host(&self.url)?,
@@ -94,6 +98,7 @@ impl RedisConfig {
             (true, Some(tls)) => Some(tls.clone()),
             (true, None) => return Err(InvalidUrl::NoTls),
         };
+
         Ok(Endpoint {
             address,
             database,
@@ -108,9 +113,8 @@ impl RedisConfig {
         let nodes = sentinel
             .nodes
             .iter()
-            .map(|node| at_host(&format!("redis://{node}")));
-        let nodes = nodes.map(|node| node.map(|(address, _)| address));
-        let nodes = nodes.collect::<Result<Vec<_>, _>>()?;
+            .map(|node| at_host(&format!("redis://{node}")).map(|(address, _)| address))
+            .collect::<Result<Vec<_>, _>>()?;
         let sentinels = Sentinels::new(
             sentinel.primary.clone(),
             nodes,
@@ -118,6 +122,7 @@ impl RedisConfig {
             &sentinel.credentials,
             self.connect_timeout,
         );
+
         Ok(Endpoint {
             address: Address::Primary(Arc::new(sentinels)),
             database: sentinel.database.into(),
@@ -129,7 +134,7 @@ impl RedisConfig {
     }
 }
 
-/// Reads `redis://host:port/database`.
+/// Parses `redis://host:port/database` into an address and a database number.
 fn at_host(url: &str) -> Result<(Address, i64), InvalidUrl> {
     let url: http::Uri = url.parse().map_err(|_| InvalidUrl::Form)?;
     match url.scheme_str() {
@@ -137,6 +142,7 @@ fn at_host(url: &str) -> Result<(Address, i64), InvalidUrl> {
         Some(_) => return Err(InvalidUrl::Scheme),
         None => return Err(InvalidUrl::Form),
     }
+
     let authority = url.authority().ok_or(InvalidUrl::Form)?;
     if authority.as_str().contains('@') {
         return Err(InvalidUrl::Credentials);
@@ -144,6 +150,7 @@ fn at_host(url: &str) -> Result<(Address, i64), InvalidUrl> {
     if url.query().is_some() {
         return Err(InvalidUrl::Form);
     }
+
     let host = authority
         .host()
         .trim_start_matches('[')
@@ -152,22 +159,24 @@ fn at_host(url: &str) -> Result<(Address, i64), InvalidUrl> {
     if host.is_empty() || port == 0 {
         return Err(InvalidUrl::Form);
     }
+
     let host = host.to_owned();
     let database = url.path().trim_start_matches('/');
     Ok((Address::Tcp { host, port }, read_database(database)?))
 }
 
-/// Reads `/path?db=database`.
+/// Parses `/path?db=database`, the part of a URL after `unix://`.
 fn at_socket(socket: &str) -> Result<(Address, i64), InvalidUrl> {
     let (path, query) = socket.split_once('?').unwrap_or((socket, "db="));
     let database = query.strip_prefix("db=").ok_or(InvalidUrl::Form)?;
     if !path.starts_with('/') || path.ends_with('/') {
         return Err(InvalidUrl::Form);
     }
+
     Ok((Address::Unix(path.into()), read_database(database)?))
 }
 
-/// Reads the number of a database; 0 if there is none.
+/// Parses a database number. An empty string means 0.
 fn read_database(text: &str) -> Result<i64, InvalidUrl> {
     if text.is_empty() {
         return Ok(0);

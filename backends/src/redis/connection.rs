@@ -1,7 +1,7 @@
-//! Connections to one Redis server. Calls are answered in the order in which they were written, so a cancelled call does not delay
-//! the others.
+//! Connections to one Redis server. Commands are pipelined and their responses arrive in order, so
+//! a cancelled call does not delay the others.
 //!
-//! This module knows nothing of locks, because `redlock` uses it too.
+//! This module contains no locking logic, because the `redlock` backend uses it too.
 
 use std::{path::PathBuf, sync::Arc, time::Duration};
 
@@ -24,34 +24,35 @@ mod link;
 mod live;
 mod sentinel;
 
-/// How long background calls wait for an answer: TCP gives up data that is not acknowledged by then.
+/// How long background calls wait for a response. By then, TCP has given up on unacknowledged data.
 pub const STALLED_AFTER: Duration = Duration::from_secs(10);
 
-/// A user and a password.
+/// The login for a Redis server or Sentinel.
 #[derive(Clone, Debug, Default)]
 pub struct Credentials {
-    /// The ACL user; `default` if there is none.
+    /// The ACL user. `None` selects the user `default`.
     pub username: Option<String>,
-    /// The password; no authentication if there is none.
+    /// The password. `None` disables authentication.
     pub password: Option<Secret>,
 }
 
-/// Reads a value that may change, or may be unavailable for a while.
+/// A function that reads a value which may change or be temporarily unavailable.
 type Source<T> = dyn Fn() -> Result<T, Failure> + Send + Sync;
 
-/// Where credentials come from, asked before each connection.
+/// Provides the current credentials each time a connection is dialed.
 #[derive(Clone)]
 pub struct CredentialsSource {
     read: Arc<Source<Credentials>>,
     version: Arc<dyn Fn() -> Option<Fingerprint> + Send + Sync>,
 }
 
-/// Where the TLS configuration comes from, asked before each connection.
+/// Provides the current TLS configuration each time a connection is dialed.
 #[derive(Clone)]
 pub struct TlsSource(Arc<Source<Arc<rustls::ClientConfig>>>);
 
 impl CredentialsSource {
-    /// Credentials. The failure's category should be [`Category::Config`](pawl_lock::backend::Category::Config).
+    /// Creates a source from a function, whose errors should have the category
+    /// [`Config`](pawl_lock::backend::ErrorCategory::Config).
     pub fn new(source: impl Fn() -> Result<Credentials, Failure> + Send + Sync + 'static) -> Self {
         Self {
             read: Arc::new(source),
@@ -59,8 +60,9 @@ impl CredentialsSource {
         }
     }
 
-    /// Adds the version of the policy's secret files, those for TLS too. After the server refused the login, or had a certificate that
-    /// is not trusted, another version causes the next attempt at once.
+    /// Adds a function that returns the version of the policy's secret files, including those for
+    /// TLS. After a rejected login or an untrusted server certificate, a new version triggers the
+    /// next dial immediately.
     #[must_use]
     pub fn with_version(
         self,
@@ -72,7 +74,7 @@ impl CredentialsSource {
         }
     }
 
-    /// No authentication.
+    /// Creates a source for a server that needs no authentication.
     pub fn none() -> Self {
         Self::new(|| Ok(Credentials::default()))
     }
@@ -83,7 +85,8 @@ impl CredentialsSource {
 }
 
 impl TlsSource {
-    /// A configuration. The failure's category should be [`Category::Tls`](pawl_lock::backend::Category::Tls).
+    /// Creates a source from a function, whose errors should have the category
+    /// [`Tls`](pawl_lock::backend::ErrorCategory::Tls).
     pub fn new(
         source: impl Fn() -> Result<Arc<rustls::ClientConfig>, Failure> + Send + Sync + 'static,
     ) -> Self {
@@ -98,57 +101,58 @@ impl TlsSource {
 /// Where a server listens.
 #[derive(Clone, Debug)]
 pub enum Address {
-    /// A port.
+    /// A TCP host and port.
     Tcp {
-        /// The server's DNS name or IP address, which is also the name that its certificate must have.
+        /// The server's DNS name or IP address. With TLS, its certificate must be valid for this
+        /// name.
         host: String,
-        /// The port's number.
+        /// The TCP port, usually 6379.
         port: u16,
     },
-    /// A Unix socket, by its path.
+    /// The path of a Unix socket.
     Unix(PathBuf),
-    /// The port of the primary that Sentinels name at each connection.
+    /// The current primary, which is looked up at these Sentinels for each new connection.
     Primary(Arc<Sentinels>),
 }
 
-/// A server and how to reach it.
+/// A server's address and the settings for connecting to it.
 #[derive(Clone)]
 pub struct Endpoint {
-    /// Where it listens.
+    /// Where the server listens.
     pub address: Address,
-    /// The database to use.
+    /// The number of the database to select.
     pub database: i64,
-    /// TLS, if it is to be used.
+    /// The TLS configuration, or `None` for plain text.
     pub tls: Option<TlsSource>,
-    /// The sidecar's login.
+    /// The credentials with which the sidecar logs in.
     pub credentials: CredentialsSource,
-    /// How long making a connection may take.
+    /// The timeout for dialing, including TLS and authentication.
     pub connect_timeout: Duration,
-    /// The kind of server that is expected there.
+    /// The kind of server that is expected at this address.
     pub kind: Kind,
 }
 
-/// A kind of server that speaks the protocol of Redis.
+/// A kind of server that speaks the Redis protocol.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub enum Kind {
-    /// It serves all keys.
+    /// A server that serves all keys.
     #[default]
     Standalone,
-    /// It serves some slots of a Redis Cluster.
+    /// A server that serves some hash slots of a Redis Cluster.
     ClusterNode,
-    /// It watches other servers, and has no keys.
+    /// A server that monitors other servers and stores no keys.
     Sentinel,
 }
 
 impl Endpoint {
-    /// The server as messages name it.
+    /// Returns the server's name for logs and error messages.
     pub fn name(&self) -> String {
         self.address.name()
     }
 }
 
 impl Address {
-    /// The address as messages name it.
+    /// Formats the address for logs and error messages.
     pub fn name(&self) -> String {
         match self {
             Self::Tcp { host, port } if host.contains(':') => format!("[{host}]:{port}"),
@@ -159,20 +163,20 @@ impl Address {
     }
 }
 
-/// A subscription to a channel.
+/// A Pub/Sub subscription, which is restored on each new connection.
 #[derive(Clone)]
 pub struct Subscription {
-    /// The channel.
+    /// The name of the channel to subscribe to.
     pub channel: String,
-    /// Called for each notice, from the connection's task: it must not block.
+    /// Called for each event. It runs in the connection's task, so it must not block.
     pub notify: Arc<dyn Fn(Notice<'_>) + Send + Sync>,
 }
 
-/// A notice of a subscription.
+/// An event of a [`Subscription`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Notice<'a> {
-    /// A message.
+    /// The payload of a message that was published to the channel.
     Message(&'a [u8]),
-    /// The subscription was made again after the connection broke: messages may have been lost.
+    /// The subscription was restored on a new connection, so messages may have been lost.
     Again,
 }

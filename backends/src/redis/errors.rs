@@ -1,4 +1,4 @@
-//! Errors of the server and the connection, and their meaning for a lock.
+//! Classifies Redis errors: their category, and whether the call may have taken effect.
 
 use std::borrow::Cow;
 
@@ -10,21 +10,22 @@ use pawl_lock::{
 };
 use redis::{ErrorKind, RedisError};
 
-/// A failed call or connect. Cheap to clone.
+/// An error from a call or from dialing. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct Failure {
-    /// The kind of failure.
+    /// The category, which decides how the error is retried and reported.
     pub category: ErrorCategory,
-    /// Whether the call may have had its effect.
+    /// Whether the call may have taken effect.
     pub outcome: CallOutcome,
-    /// The text for users. It never contains a part of a command, because an old server repeats the password of `HELLO`.
+    /// The message for users. It never quotes the server's error text, because an old server echoes
+    /// the password of `HELLO`.
     pub message: Cow<'static, str>,
-    /// The condition's reason, where it does not follow from the category.
+    /// The reason for the policy's status condition, if the category does not imply it.
     pub reason: Option<&'static str>,
 }
 
 impl Failure {
-    /// Creates a failure whose reason follows from its category.
+    /// Creates an error whose reason is implied by its category.
     pub fn new(
         category: ErrorCategory,
         outcome: CallOutcome,
@@ -45,14 +46,15 @@ impl Failure {
         }
     }
 
-    /// Converts the error of a command.
+    /// Classifies the error of a command.
     ///
-    /// A server that refuses a script before it runs has an error code for each reason: such a call had no effect. After any
-    /// other error, or on a broken connection, the outcome is unknown.
+    /// If the server refuses a script before running it, the error code says why, and the call was
+    /// not applied. After any other error, including a broken connection, the outcome is unknown.
     pub fn of_call(error: &RedisError) -> Self {
         if let Some(known) = Self::known(error) {
             return known;
         }
+
         match error.kind() {
             ErrorKind::Io => Self::new(
                 ErrorCategory::Connection,
@@ -75,7 +77,7 @@ impl Failure {
         }
     }
 
-    /// Converts an error of a connect. No call was made.
+    /// Classifies an error that occurred while dialing. The outcome is always *not applied*.
     pub fn of_connect(server: &str, error: &RedisError) -> Self {
         let failed = |category, what: &str| {
             Self::new(
@@ -85,6 +87,7 @@ impl Failure {
             )
         };
         let says = |part| error.detail().is_some_and(|detail| detail.contains(part));
+
         let failure = if let Some(known) = Self::known(error) {
             known
         } else if let Some(reason) = tls_reason_in(error) {
@@ -104,13 +107,14 @@ impl Failure {
         } else {
             failed(ErrorCategory::Protocol, "does not speak as Redis does")
         };
+
         Self {
             outcome: CallOutcome::NotApplied,
             ..failure
         }
     }
 
-    /// The failure for a server that is too old.
+    /// Creates the error for a server that is older than Redis 7.0.
     pub fn too_old(server: &str) -> Self {
         Self::new(
             ErrorCategory::Config,
@@ -120,7 +124,7 @@ impl Failure {
         .with_reason(reasons::VERSION_UNSUPPORTED)
     }
 
-    /// A Sentinel where a server of data is expected.
+    /// Creates the error for a Sentinel that was configured as a data server.
     pub fn is_sentinel(server: &str) -> Self {
         Self::new(
             ErrorCategory::Config,
@@ -130,7 +134,8 @@ impl Failure {
         .with_reason(reasons::UNREACHABLE)
     }
 
-    /// A node of a Redis Cluster where a standalone server is expected. It refuses the keys of the other nodes.
+    /// Creates the error for a cluster node that was configured as a standalone server. Such a node
+    /// would refuse the keys of the other nodes.
     pub fn is_cluster_node(server: &str) -> Self {
         Self::new(
             ErrorCategory::Config,
@@ -140,7 +145,7 @@ impl Failure {
         .with_reason(reasons::UNREACHABLE)
     }
 
-    /// The failure for a TLS handshake, by its reason from [`tls_reason_in`].
+    /// Creates the error for a failed TLS handshake. `reason` comes from [`tls_reason_in`].
     pub fn tls(server: &str, reason: &str) -> Self {
         Self::new(
             ErrorCategory::Tls,
@@ -152,7 +157,7 @@ impl Failure {
         )
     }
 
-    /// The failure for a command that locks need and the server lacks.
+    /// Creates the error for a required command that the server does not support.
     pub fn no_command(command: &str) -> Self {
         Self::new(
             ErrorCategory::Config,
@@ -165,12 +170,15 @@ impl Failure {
         .with_reason(reasons::VERSION_UNSUPPORTED)
     }
 
-    /// Converts the errors whose outcome is known from their code.
+    /// Classifies the errors that have a specific meaning and message. Returns `None` for all
+    /// others.
     fn known(error: &RedisError) -> Option<Self> {
         use ErrorCategory::{Config, Full, Unavailable};
+
         if let Some(command) = unknown_command(error) {
             return Some(Self::no_command(command));
         }
+
         let not_applied =
             |category, message| Some(Self::new(category, CallOutcome::NotApplied, message));
         match error.code()? {
@@ -208,7 +216,7 @@ impl Failure {
                 Config,
                 "the Redis server does not take the user and password",
             ),
-            // Scripts read a value before they write it.
+            // Nothing was applied, because scripts read a value before they write it.
             "PAWLFORMAT" | "WRONGTYPE" => not_applied(
                 Config,
                 "the Redis server has a value of an unknown format under the name of this lock, and it is left unchanged: run one \
@@ -216,7 +224,7 @@ impl Failure {
                  in docs/backends/redis.md has them)",
             )
             .map(|failure| failure.with_reason(reasons::VERSION_UNSUPPORTED)),
-            // A script may fail at a forbidden command after earlier ones had their effect.
+            // A script may fail on a forbidden command after earlier commands have taken effect.
             code if code == "NOPERM" || is_forbidden_in_script(error) => Some(Self::new(
                 Config,
                 CallOutcome::Unknown,
@@ -230,7 +238,7 @@ impl Failure {
         }
     }
 
-    /// Adds the cause, for the log.
+    /// Converts this into a [`BackendError`], and attaches the driver's error for the log.
     pub fn with_source(self, source: RedisError) -> BackendError {
         BackendError::from(self).with_source(source)
     }
@@ -246,7 +254,7 @@ impl From<Failure> for BackendError {
     }
 }
 
-/// The commands that locks need, whether sent or called by scripts.
+/// The commands that locks need, whether they are sent directly or called by scripts.
 pub const COMMANDS: [&str; 14] = [
     "EVALSHA",
     "EVAL",
@@ -263,7 +271,8 @@ pub const COMMANDS: [&str; 14] = [
     "ZRANGE",
     "ZREM",
 ];
-/// Commands that are optional. `WAIT` is needed for `waitReplicas`.
+
+/// The commands that locks can do without. `WAIT` is only needed for `waitReplicas`.
 const OPTIONAL: [&str; 7] = [
     "HELLO",
     "INFO",
@@ -274,23 +283,28 @@ const OPTIONAL: [&str; 7] = [
     "WAIT",
 ];
 
-/// The command that the server does not know, by its error. Only names of the lists above are returned, because the server
-/// repeats the command's arguments too, and one may be a password.
+/// Returns the command that an "unknown command" error refers to.
+///
+/// Only names from the two lists above are returned, because the server also echoes the command's
+/// arguments, which may include a password.
 pub fn unknown_command(error: &RedisError) -> Option<&'static str> {
     let rest = error.detail()?.strip_prefix("unknown command ")?;
     let name = rest.get(1..)?.split(['\'', '`']).next()?;
+
     let mut known = COMMANDS.iter().chain(&OPTIONAL);
     known
         .find(|command| command.eq_ignore_ascii_case(name))
         .copied()
 }
 
-/// Whether a script failed at a command that the ACL forbids. Redis 7.0 and 7.2 phrase it differently.
+/// Returns whether a script failed on a command that the ACL forbids. Redis 7.0 and 7.2 word this
+/// error differently.
 fn is_forbidden_in_script(error: &RedisError) -> bool {
     const WORDS: [&str; 2] = [
         "The user executing the script can't",
         "ACL failure in script",
     ];
+
     error
         .detail()
         .is_some_and(|detail| WORDS.iter().any(|words| detail.starts_with(words)))
@@ -392,6 +406,7 @@ mod tests {
             (failure.category, failure.outcome),
             (ErrorCategory::Connection, CallOutcome::Unknown)
         );
+
         let failure = Failure::of_connect("redis:6379", &broken);
         assert_eq!(
             (failure.category, failure.outcome),
@@ -416,6 +431,7 @@ mod tests {
             assert_eq!(failure.category, ErrorCategory::Config);
             assert!(failure.message.contains("EVALSHA"), "{failure:?}");
         }
+
         assert_eq!(
             unknown_command(&error("ERR unknown command 'hunter2'")),
             None

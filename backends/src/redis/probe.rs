@@ -1,4 +1,4 @@
-//! The findings about unsafe servers.
+//! The findings that a health check reports about a Redis server.
 
 use pawl_crds::conditions::reasons;
 use pawl_lock::backend::Finding;
@@ -8,10 +8,10 @@ use super::{
     connection::{Kind, ServerInfo},
 };
 
-/// A server clock before this instant (2020-01-01) is wrong.
+/// The earliest plausible reading of a server's clock: 2020-01-01, in Unix milliseconds.
 const PLAUSIBLE_MILLIS: u64 = 1_577_836_800_000;
 
-/// The findings that follow from the server's properties.
+/// Returns the findings about a server's eviction policy and replicas.
 pub(super) fn findings(server: &ServerInfo, config: &RedisConfig) -> Vec<Finding> {
     eviction(server, config.allow_eviction)
         .into_iter()
@@ -19,7 +19,7 @@ pub(super) fn findings(server: &ServerInfo, config: &RedisConfig) -> Vec<Finding
         .collect()
 }
 
-/// The finding for a server that may evict locks when its memory is full.
+/// Returns a finding if the server may evict locks when its memory is full.
 pub(crate) fn eviction(server: &ServerInfo, is_allowed: bool) -> Option<Finding> {
     let message = match server.eviction.as_deref() {
         Some("noeviction") => return None,
@@ -30,6 +30,7 @@ pub(crate) fn eviction(server: &ServerInfo, is_allowed: bool) -> Option<Finding>
         None => "the Redis server does not report its maxmemory-policy: allow the user INFO, or set eviction: Allow in the policy"
             .to_owned(),
     };
+
     Some(Finding {
         reason: "EvictionUnsafe",
         is_fatal: !is_allowed,
@@ -37,27 +38,31 @@ pub(crate) fn eviction(server: &ServerInfo, is_allowed: bool) -> Option<Finding>
     })
 }
 
+/// Returns a finding if the server has too few replicas, or if writes do not wait for them.
 fn replicas(server: &ServerInfo, config: &RedisConfig) -> Option<Finding> {
-    let (found, wanted) = (server.replicas?, config.wait_replicas);
-    let needs_one = config.sentinel.is_some() || server.kind == Kind::ClusterNode;
-    let (reason, message) = if found < wanted {
+    let connected = server.replicas?;
+    let required = config.wait_replicas;
+    let expects_failover = config.sentinel.is_some() || server.kind == Kind::ClusterNode;
+
+    let (reason, message) = if connected < required {
         let message = format!(
-            "the Redis server has {found} replicas and waitReplicas is {wanted}, so no lock is granted: add replicas or lower it"
+            "the Redis server has {connected} replicas and waitReplicas is {required}, so no lock is granted: add replicas or lower it"
         );
         (reasons::REPLICAS_UNCONFIRMED, message)
-    } else if found == 0 && needs_one {
+    } else if connected == 0 && expects_failover {
         let message = "a Redis primary has no replica, so no server replaces it when it fails, and its locks are lost with its data: \
                        add replicas";
         (reasons::SERVER_ALONE, message.to_owned())
-    } else if found > 0 && wanted == 0 && !server.needs_replicas {
+    } else if connected > 0 && required == 0 && !server.needs_replicas {
         let message = format!(
-            "the Redis server has {found} replicas and grants do not wait for them, so a failover may lose a lock: set \
+            "the Redis server has {connected} replicas and grants do not wait for them, so a failover may lose a lock: set \
              waitReplicas to 1 or more, or min-replicas-to-write at the server"
         );
         (reasons::REPLICAS_UNCONFIRMED, message)
     } else {
         return None;
     };
+
     Some(Finding {
         reason,
         is_fatal: false,
@@ -65,7 +70,7 @@ fn replicas(server: &ServerInfo, config: &RedisConfig) -> Option<Finding> {
     })
 }
 
-/// The finding for a server clock that is wrong.
+/// Returns a finding if the server's clock is implausibly far in the past.
 pub(crate) fn clock_finding(clock_millis: u64) -> Option<Finding> {
     (clock_millis < PLAUSIBLE_MILLIS).then(|| Finding {
         reason: "ClockImplausible",
@@ -76,7 +81,7 @@ pub(crate) fn clock_finding(clock_millis: u64) -> Option<Finding> {
     })
 }
 
-/// The finding for hints that cannot be sent or received.
+/// Returns the finding for a server on which hints cannot be published or received.
 pub(crate) fn hints_forbidden() -> Finding {
     Finding {
         reason: "HintsForbidden",
@@ -108,6 +113,7 @@ mod tests {
         };
         let alone = INFO.replace("connected_slaves:2", "connected_slaves:0");
         let evicting = alone.replace("noeviction", "allkeys-lru");
+
         assert_eq!(found(&alone, |_| {}), []);
         assert_eq!(found(&evicting, |_| {}), [("EvictionUnsafe", true)]);
         assert_eq!(
@@ -115,12 +121,14 @@ mod tests {
             [("EvictionUnsafe", false)]
         );
         assert_eq!(found("role:master", |_| {}), [("EvictionUnsafe", true)]);
+
         assert_eq!(found(INFO, |_| {}), [("ReplicasUnconfirmed", false)]);
         assert_eq!(found(INFO, |config| config.wait_replicas = 2), []);
         assert_eq!(
             found(INFO, |config| config.wait_replicas = 3),
             [("ReplicasUnconfirmed", false)]
         );
+
         let bounded = format!("{INFO}min_slaves_good_slaves:2\r\n");
         assert_eq!(found(&bounded, |_| {}), []);
         assert_eq!(
@@ -129,7 +137,7 @@ mod tests {
         );
     }
 
-    /// A standalone server may have no replica, but Sentinels and a Cluster are there to replace a primary.
+    /// A standalone server needs no replica, but Sentinels and clusters exist to replace a primary.
     #[test]
     fn a_primary_that_no_server_can_replace_is_found() {
         let found_in = |info: &str, config: &RedisConfig| {
@@ -148,9 +156,11 @@ mod tests {
         };
         let alone = INFO.replace("connected_slaves:2", "connected_slaves:0");
         let node = format!("redis_mode:cluster\r\n{alone}");
+
         assert_eq!(found_in(&alone, &standalone), [""; 0]);
         assert_eq!(found_in(&alone, &behind_sentinels), ["ServerAlone"]);
         assert_eq!(found_in(&node, &standalone), ["ServerAlone"]);
+
         let confirmed = RedisConfig {
             wait_replicas: 1,
             ..behind_sentinels

@@ -1,4 +1,4 @@
-//! Renewals: those of one turn of the event loop are one command.
+//! Batches the renewals from one iteration of the event loop into a single command.
 
 use std::{sync::Arc, time::Duration};
 
@@ -15,16 +15,18 @@ use super::{
 };
 use crate::{batcher, batcher::Batcher};
 
-/// The maximum number of holds in a command. The server runs it for about a millisecond, and nothing else meanwhile.
+/// The maximum number of holds in one command. A full batch blocks the server for about a
+/// millisecond.
 const MAX_JOINED: usize = 128;
 
-/// Renews holds at one server.
+/// Renews holds on one server, in batches.
 pub(super) struct Renewals {
-    /// `None`: the hold must be renewed alone.
+    /// A response of `None` means that the hold must be renewed on its own.
     joint: Batcher<RenewRequest, Result<Option<RenewResponse>, BackendError>>,
     server: Arc<Server>,
 }
 
+/// Sends renewals to the server, and waits for the replicas to confirm them.
 struct Server {
     link: Link,
     calls: Arc<Calls>,
@@ -32,7 +34,8 @@ struct Server {
 }
 
 impl Renewals {
-    /// Renews over `link`. In a cluster the keys of a command must be in one slot, so each hold gets a command of its own.
+    /// Creates a batcher. In a cluster, the keys of a command must share a hash slot, so each hold
+    /// gets its own command.
     pub(super) fn new(
         link: Link,
         calls: Arc<Calls>,
@@ -59,10 +62,11 @@ impl Renewals {
             .submit(request.clone(), move |requests| async move {
                 server.renew_all(&requests).await
             });
+
         match renewed.await {
             Some(Ok(Some(renewed))) => Ok(renewed),
             Some(Err(error)) => Err(error),
-            // Its answer says why it failed among others.
+            // A batch does not report why one renewal failed. Retry it alone to get the error.
             Some(Ok(None)) | None => self.server.renew(request).await,
         }
     }
@@ -100,6 +104,7 @@ impl Server {
         requests: &[RenewRequest],
     ) -> Result<Vec<Option<RenewResponse>>, BackendError> {
         let renewed = self.calls.renew_all(connection, requests, None).await?;
+
         let is_extended = |renewed: &Option<RenewResponse>| {
             matches!(renewed, Some(RenewResponse::Extended { .. }))
         };
@@ -113,6 +118,7 @@ impl Server {
                 return Err(unconfirmed());
             }
         }
+
         Ok(renewed)
     }
 }

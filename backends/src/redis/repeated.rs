@@ -1,4 +1,4 @@
-//! Attempts whose call was sent on two connections.
+//! Tracks the attempts whose call was sent on two connections.
 
 use std::collections::HashMap;
 
@@ -8,11 +8,14 @@ use tokio::time::Instant;
 
 use super::TOMBSTONE;
 
-/// The maximum number of attempts that are remembered. Beyond that, every attempt counts as repeated.
+/// The maximum number of attempts to track. Beyond it, every attempt is treated as repeated.
 const MAX_HOLDS: usize = 10_000;
 
-/// Attempts whose call was sent on two connections. The first call may arrive after the hold was released, and would take the
-/// key without an owner. So such a hold is abandoned instead of released, which leaves a tombstone.
+/// The attempts whose call was sent on two connections, each with the time until which the first
+/// call may still arrive.
+///
+/// If that call arrived after the hold's release, it would acquire the key for nobody. So such a
+/// hold is abandoned instead of released, which leaves a tombstone.
 #[derive(Default)]
 pub(super) struct Repeated(Mutex<HashMap<HoldId, Instant>>);
 
@@ -23,10 +26,11 @@ impl Repeated {
         if holds.len() >= MAX_HOLDS {
             holds.retain(|_, until| *until > now);
         }
+
         holds.insert(hold, now + TOMBSTONE);
     }
 
-    /// Whether a call for this attempt may still be in flight.
+    /// Returns whether a call of this attempt may still be in flight.
     pub(super) fn contains(&self, hold: HoldId) -> bool {
         let holds = self.holds();
         !holds.is_empty()
@@ -36,7 +40,8 @@ impl Repeated {
                     .is_some_and(|until| *until > Instant::now()))
     }
 
-    /// Forgets an attempt that has a tombstone: its late calls have no effect.
+    /// Forgets an attempt once it has a tombstone, because its delayed calls can no longer take
+    /// effect.
     pub(super) fn settled(&self, hold: HoldId) {
         self.holds().remove(&hold);
     }

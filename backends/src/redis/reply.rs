@@ -1,7 +1,8 @@
-//! Parses the answers of scripts. Each is a text: words with blanks between them, and a line for each lock or holder.
+//! Parses the replies of the scripts. Each reply is a string of space-separated fields, with one
+//! line for each lock or holder.
 //!
-//! A text costs the server a sixth of what an array does. An answer that cannot be parsed is an error with an unknown outcome,
-//! never a grant.
+//! Returning a string costs the server a sixth as much as returning an array. A reply that cannot
+//! be parsed is an error with an unknown outcome, never a grant.
 
 use std::time::Duration;
 
@@ -15,19 +16,19 @@ use pawl_lock::{
 };
 use redis::Value;
 
-/// The result of a probe.
+/// The result of the probe script.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Probed {
-    /// The server's clock, in milliseconds since 1970.
+    /// The server's clock, in milliseconds since the Unix epoch.
     pub clock_millis: u64,
-    /// Whether scripts may publish.
+    /// Whether scripts may publish hints.
     pub can_tell: bool,
 }
 
-/// Reads any RESP value with one of the parsers of this module.
+/// Decodes a RESP value with one of this module's parsers.
 ///
 /// # Errors
-/// [`ErrorCategory::Protocol`] if the value is no text, or the parser refuses it.
+/// Returns [`ErrorCategory::Protocol`] if the value is not a string, or if the parser rejects it.
 pub fn read<T>(value: &Value, parse: impl FnOnce(&str) -> Option<T>) -> Result<T, BackendError> {
     let text = match value {
         Value::BulkString(bytes) => std::str::from_utf8(bytes).ok(),
@@ -36,7 +37,7 @@ pub fn read<T>(value: &Value, parse: impl FnOnce(&str) -> Option<T>) -> Result<T
     text.and_then(parse).ok_or_else(not_understood)
 }
 
-/// The error for an answer that cannot be parsed.
+/// Creates the error for a reply that cannot be parsed.
 pub(super) fn not_understood() -> BackendError {
     BackendError::new(
         ErrorCategory::Protocol,
@@ -45,7 +46,7 @@ pub(super) fn not_understood() -> BackendError {
     )
 }
 
-/// The first `N - 1` words of a text, and the rest. Missing ones are empty.
+/// Splits a string into its first `N - 1` fields and the remainder. Missing fields are empty.
 fn words<const N: usize>(text: &str) -> [&str; N] {
     let mut words = text.splitn(N, ' ');
     std::array::from_fn(|_| words.next().unwrap_or_default())
@@ -87,7 +88,8 @@ fn holder(text: &str) -> Option<Holder> {
     })
 }
 
-/// The answer to an attempt.
+/// Parses the reply to an acquire: `granted TOKEN PREVIOUS [WAITER]` or
+/// `busy [AHEAD RETRY_IN [HOLDER]]`.
 pub fn acquired(text: &str) -> Option<AcquireResponse> {
     match words(text) {
         ["granted", number, previous, waiter] => Some(AcquireResponse::Granted(HoldGrant {
@@ -107,7 +109,8 @@ pub fn acquired(text: &str) -> Option<AcquireResponse> {
     }
 }
 
-/// The answers to `requests` renewals. One that failed is `None`.
+/// Parses the reply to a batch of `expected_count` renewals. The entry of a failed renewal is
+/// `None`.
 pub fn renewed(text: &str, requests: usize) -> Option<Vec<Option<RenewResponse>>> {
     let answers = text.lines().map(|line| match words(line) {
         ["extended", number, waiter] => Some(Some(RenewResponse::Extended {
@@ -119,15 +122,17 @@ pub fn renewed(text: &str, requests: usize) -> Option<Vec<Option<RenewResponse>>
         ["failed", ..] => Some(None),
         _ => None,
     });
+
     let answers: Vec<_> = answers.collect::<Option<_>>()?;
     (answers.len() == requests).then_some(answers)
 }
 
-/// The answer to a release, with the answer to the next attempt if the release had one.
+/// Parses the reply to a release. With `has_next`, it must include the reply to the next attempt.
 pub fn released(text: &str, has_next: bool) -> Option<ReleaseResponse> {
     let [was_owner @ ("0" | "1"), next] = words(text) else {
         return None;
     };
+
     Some(ReleaseResponse {
         was_owner: was_owner == "1",
         next: if has_next {
@@ -138,12 +143,13 @@ pub fn released(text: &str, has_next: bool) -> Option<ReleaseResponse> {
     })
 }
 
-/// The answer to an abandonment.
+/// Parses the reply to an abandon request, which is always `settled`.
 pub fn abandoned(text: &str) -> Option<AbandonResponse> {
     (text == "settled").then_some(AbandonResponse::Settled)
 }
 
-/// The token of a hold after it was raised, if the hold exists.
+/// Parses the reply to a request to raise a token. The inner value is the hold's token, or `None`
+/// if the hold does not exist.
 pub fn raised(text: &str) -> Option<Option<BackendToken>> {
     match text {
         "0" => Some(None),
@@ -151,7 +157,7 @@ pub fn raised(text: &str) -> Option<Option<BackendToken>> {
     }
 }
 
-/// The holders of a key, and the number of its waiters.
+/// Parses the number of a key's waiters, followed by one line for each holder.
 pub fn inspected(text: &str) -> Option<KeyInspection> {
     let mut lines = text.lines();
     Some(KeyInspection {
@@ -160,7 +166,7 @@ pub fn inspected(text: &str) -> Option<KeyInspection> {
     })
 }
 
-/// The answer of a fence.
+/// Parses the reply of the fence script: 0 if the token is the newest, or else the highest token.
 pub fn fenced(text: &str) -> Option<FenceResult> {
     Some(match text.parse().ok()? {
         0 => FenceResult::Newest,
@@ -170,7 +176,7 @@ pub fn fenced(text: &str) -> Option<FenceResult> {
     })
 }
 
-/// The mark of a key, if it has one.
+/// Parses the reply of the mark script. The inner value is `None` if the key has no mark.
 pub fn marked(text: &str) -> Option<Option<Mark>> {
     match words(text) {
         ["", ""] => Some(None),
@@ -181,7 +187,7 @@ pub fn marked(text: &str) -> Option<Option<Mark>> {
     }
 }
 
-/// The answer of a probe.
+/// Parses the reply of the probe script: the server's clock, and 1 if scripts may publish.
 pub fn probed(text: &str) -> Option<Probed> {
     let [clock, can_tell] = words(text);
     Some(Probed {

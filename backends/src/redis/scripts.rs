@@ -1,20 +1,21 @@
-//! The Lua scripts. Each is sent by its hash, or as text to a server that does not know the hash. `scripts/prelude.lua` describes
-//! what they store.
+//! The Lua scripts, each concatenated from shared parts. `scripts/prelude.lua` describes what they
+//! store.
 //!
-//! A server that is out of memory refuses scripts that store something new (`acquire`, `fence`, `probe`). Scripts that release or
-//! extend (`release`, `renew`, `abandon`) run all the same because of `allow-oom`, so a full server costs no lock that is held. A
-//! release with a next attempt needs no more memory than it frees.
+//! A server that is out of memory refuses the scripts that store something new (`acquire`, `fence`
+//! and `probe`). The scripts that release or extend a hold (`release`, `renew` and `abandon`) have
+//! the `allow-oom` flag and still run, so a full server does not cause the loss of a held lock. A
+//! release that includes the next attempt needs no more memory than it frees.
 
 use std::sync::LazyLock;
 
-/// A Lua script and its SHA-1.
+/// A Lua script and its SHA-1 hash.
 pub struct Script {
     text: &'static str,
     hash: String,
 }
 
 impl Script {
-    /// Computes the script's hash.
+    /// Creates a script from its source code, and computes its hash.
     pub fn new(text: &'static str) -> Self {
         Self {
             text,
@@ -22,12 +23,12 @@ impl Script {
         }
     }
 
-    /// The text, for `EVAL`.
+    /// Returns the source code, for `EVAL`.
     pub const fn text(&self) -> &'static str {
         self.text
     }
 
-    /// The hash, for `EVALSHA`: 40 hexadecimal digits.
+    /// Returns the hash, for `EVALSHA`, as 40 hexadecimal digits.
     pub fn hash(&self) -> &str {
         &self.hash
     }
@@ -39,7 +40,7 @@ macro_rules! script {
     };
 }
 
-/// Makes an attempt.
+/// Tries to acquire a hold, and queues the attempt if it is refused and wants to wait.
 pub static ACQUIRE: LazyLock<Script> = script!(
     "#!lua\n",
     include_str!("scripts/prelude.lua"),
@@ -48,7 +49,8 @@ pub static ACQUIRE: LazyLock<Script> = script!(
     include_str!("scripts/queue.lua"),
     include_str!("scripts/acquire.lua")
 );
-/// Ends a hold, and makes the next attempt.
+
+/// Releases a hold, and optionally tries the next attempt in the same step.
 pub static RELEASE: LazyLock<Script> = script!(
     "#!lua flags=allow-oom\n",
     include_str!("scripts/release_free.lua"),
@@ -57,7 +59,8 @@ pub static RELEASE: LazyLock<Script> = script!(
     include_str!("scripts/queue.lua"),
     include_str!("scripts/release.lua")
 );
-/// Extends holds.
+
+/// Extends one or more holds.
 pub static RENEW: LazyLock<Script> = script!(
     "#!lua flags=allow-oom\n",
     include_str!("scripts/prelude.lua"),
@@ -65,7 +68,8 @@ pub static RENEW: LazyLock<Script> = script!(
     include_str!("scripts/common.lua"),
     include_str!("scripts/renew.lua")
 );
-/// Removes what an attempt left.
+
+/// Removes an attempt's hold or queue entry, and leaves a tombstone.
 pub static ABANDON: LazyLock<Script> = script!(
     "#!lua flags=allow-oom\n",
     include_str!("scripts/prelude.lua"),
@@ -73,44 +77,51 @@ pub static ABANDON: LazyLock<Script> = script!(
     include_str!("scripts/queue.lua"),
     include_str!("scripts/abandon.lua")
 );
-/// Undoes a grant that has no majority.
+
+/// Undoes a Redlock node's grant that did not reach a majority.
 pub static TAKE_BACK: LazyLock<Script> = script!(
     "#!lua flags=allow-oom\n",
     include_str!("scripts/prelude.lua"),
     include_str!("scripts/common.lua"),
     include_str!("scripts/take_back.lua")
 );
-/// Assigns a larger token to a hold.
+
+/// Assigns a larger token to a hold, so that Redlock nodes can agree on one.
 pub static RAISE: LazyLock<Script> = script!(
     "#!lua flags=allow-oom\n",
     include_str!("scripts/prelude.lua"),
     include_str!("scripts/common.lua"),
     include_str!("scripts/raise.lua")
 );
-/// Ends a hold, and keeps its key closed.
+
+/// Releases a hold, but keeps its key closed for the remaining `minHold`.
 pub static REST: LazyLock<Script> = script!(
     "#!lua flags=allow-oom\n",
     include_str!("scripts/prelude.lua"),
     include_str!("scripts/common.lua"),
     include_str!("scripts/rest.lua")
 );
-/// Reads the mark of a finished run, or writes it.
+
+/// Reads or writes the mark of a successful `once` run.
 pub static MARK: LazyLock<Script> = script!(
     "#!lua flags=allow-oom\n",
     include_str!("scripts/prelude.lua"),
     include_str!("scripts/common.lua"),
     include_str!("scripts/mark.lua")
 );
-/// Reads holders and waiters.
+
+/// Lists a key's holders and counts its waiters.
 pub static INSPECT: LazyLock<Script> = script!(
     "#!lua flags=no-writes\n",
     include_str!("scripts/prelude.lua"),
     include_str!("scripts/common.lua"),
     include_str!("scripts/inspect.lua")
 );
-/// Compares a token with the highest that was presented.
+
+/// Compares a token with the highest one presented so far.
 pub static FENCE: LazyLock<Script> = script!(include_str!("scripts/fence.lua"));
-/// Runs every command that the other scripts use.
+
+/// Runs every command that the other scripts use, to detect missing permissions.
 pub static PROBE: LazyLock<Script> = script!(
     "#!lua\n",
     include_str!("scripts/prelude.lua"),

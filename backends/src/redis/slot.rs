@@ -1,10 +1,12 @@
 //! The hash slots of a Redis Cluster.
 
-/// The number of slots in a cluster.
+/// The number of hash slots in every cluster.
 pub(super) const SLOTS: u16 = 16_384;
 
-/// The slot of a key: the hash of its tag, which is the text between the first opening brace and the next closing one. A key
-/// without a tag, or with an empty one, is hashed as a whole.
+/// Returns the hash slot of a Redis key.
+///
+/// Only the hash tag is hashed, which is the part between the first opening brace and the next
+/// closing brace. If the tag is missing or empty, the whole key is hashed.
 pub(super) fn of(name: &str) -> u16 {
     let tag = name
         .split_once('{')
@@ -13,6 +15,7 @@ pub(super) fn of(name: &str) -> u16 {
         Some((tag, _)) if !tag.is_empty() => tag,
         _ => name,
     };
+
     crc16::State::<crc16::XMODEM>::calculate(hashed.as_bytes()) % SLOTS
 }
 
@@ -20,7 +23,7 @@ pub(super) fn of(name: &str) -> u16 {
 mod tests {
     use super::*;
 
-    /// The examples are those of the specification. `CLUSTER KEYSLOT` returns the same slots.
+    /// The examples come from the cluster specification, and `CLUSTER KEYSLOT` agrees with them.
     #[test]
     fn slots_are_those_of_the_specification() {
         assert_eq!(of("123456789"), 0x31C3);

@@ -1,4 +1,4 @@
-//! Acquires a hold: the vote, the agreement on a token, and the cleanup after a failure.
+//! Acquires a hold: collects the votes, agrees on a token, and cleans up after a failure.
 
 use std::{sync::Arc, time::Duration};
 
@@ -22,19 +22,22 @@ use super::{
 };
 use crate::redis::connection::STALLED_AFTER;
 
-/// How often the nodes are asked to agree on a token. An exclusive holder needs one round. Shared holders that arrive together may
-/// compete for the same number.
+/// The maximum number of rounds in which the nodes try to agree on a token. An exclusive hold needs
+/// only one, but shared holds that arrive together may compete for the same token.
 const MAX_RAISES: u32 = 8;
 
-/// The answer of one node.
+/// One node's response to an attempt.
 struct Cast {
-    /// Whether it had the hold that was to be released.
+    /// Whether the node had the hold to be released. `None` if there was no release, or if it
+    /// failed.
     was_owner: Option<bool>,
-    /// Its vote on the attempt.
+    /// The node's vote on the attempt.
     vote: Result<AcquireResponse, BackendError>,
 }
 
-/// Asks all nodes for a hold, and releases another one in the same step if there is one.
+/// Requests a hold from all nodes. If `release` is given, that hold is released in the same step.
+///
+/// The result of the attempt is in [`ReleaseResponse::next`].
 pub(super) async fn attempt(
     nodes: &Arc<Nodes>,
     release: Option<ReleaseRequest>,
@@ -44,21 +47,27 @@ pub(super) async fn attempt(
     let proposed = nodes.proposed();
     nodes.note(request.ttl);
     let patience = nodes.config.patience(request.ttl);
+
     let request = Arc::new(request.clone());
     let release = release.map(Arc::new);
     let mut answers = nodes.ask(patience, |nodes, node| {
         cast(nodes, node, release.clone(), Arc::clone(&request), proposed)
     });
+
     let mut tally = Tally::new(nodes.quorum);
-    let (mut owners, mut strangers, mut late) = (0, 0, Vec::new());
+    let mut owners = 0;
+    let mut strangers = 0;
+    let mut late = Vec::new();
     while tally.verdict() == VoteResult::Undecided {
         let Some((node, cast)) = answers.next().await else {
+            // The remaining nodes have timed out, but the call may still reach them.
             late = tally.close();
             for node in &late {
                 nodes.node(*node).may_follow(request.ttl.as_duration());
             }
             break;
         };
+
         match cast.was_owner {
             Some(true) => owners += 1,
             Some(false) => strangers += 1,
@@ -66,6 +75,7 @@ pub(super) async fn attempt(
         }
         tally.note(node, cast.vote);
     }
+
     let next = match settle(nodes, start, &request, &tally).await {
         Ok(token) => {
             finish(nodes, answers, &tally, &request);
@@ -94,6 +104,8 @@ pub(super) async fn attempt(
             }
         }
     };
+
+    // The nodes that did not respond may have been part of the released hold's majority.
     let unheard = nodes.quorum.nodes() - owners - strangers;
     Ok(ReleaseResponse {
         was_owner: owners > 0 && nodes.quorum.is_majority(owners + unheard),
@@ -101,13 +113,14 @@ pub(super) async fn attempt(
     })
 }
 
-/// Why an attempt got no token.
+/// The reason why an attempt did not get a token.
 pub(super) enum Failed {
     Busy,
     Error(BackendError),
 }
 
-/// Asks one node.
+/// Sends the attempt, and the release if there is one, to a single node. A node that may not vote
+/// only gets the release.
 async fn cast(
     nodes: Arc<Nodes>,
     index: usize,
@@ -120,16 +133,19 @@ async fn cast(
         was_owner: None,
         vote: Err(error),
     };
+
     let connection = match node.connection().await {
         Ok(connection) => connection,
         Err(error) => return (index, unheard(error)),
     };
+
     let refused = node.refuse(
         &connection,
         nodes.longest.get(),
         nodes.config.allow_eviction,
         request.hold,
     );
+
     let calls = &nodes.calls;
     let cast = match (release, refused) {
         (None, Some(error)) => unheard(error),
@@ -160,10 +176,12 @@ async fn cast(
             }
         }
     };
+
     (index, cast)
 }
 
-/// Evaluates the vote: the token of the grant, if enough of its ttl is left.
+/// Turns the votes into a token, running the second phase if necessary. Fails if the ttl has run
+/// out by then.
 async fn settle(
     nodes: &Arc<Nodes>,
     start: Instant,
@@ -182,6 +200,7 @@ async fn settle(
             return Err(Failed::Error(error));
         }
     };
+
     if is_still_valid(start, nodes.clock.now(), request.ttl) {
         return Ok(token);
     }
@@ -192,7 +211,7 @@ async fn settle(
     )))
 }
 
-/// A hold for which nodes assign a token.
+/// A hold whose token the nodes must agree on.
 #[derive(Clone)]
 pub(super) struct Claim {
     pub(super) key: Key,
@@ -210,7 +229,8 @@ impl Claim {
     }
 }
 
-/// The second phase: asks the nodes that granted the hold to assign the same token, until a majority does.
+/// The second phase: requests the same token from all nodes that granted the hold, until a majority
+/// has assigned it.
 pub(super) async fn agree(
     nodes: &Arc<Nodes>,
     claim: &Claim,
@@ -231,16 +251,19 @@ pub(super) async fn agree(
                 (index, raised.await)
             }
         });
-        let (mut numbers, mut errors) = (Vec::new(), Vec::new());
+
+        let mut numbers = Vec::new();
+        let mut errors = Vec::new();
         while nodes.quorum.agreed(&numbers).is_none() {
             match answers.next().await {
                 Some((_, Ok(Some(number)))) => numbers.push(number),
-                // The hold ended meanwhile: the node restarted, or its clock jumped.
+                // The node has lost the hold, because it restarted or its clock jumped.
                 Some((_, Ok(None))) => {}
                 Some((_, Err(error))) => errors.push(error),
                 None => break,
             }
         }
+
         if let Some(agreed) = nodes.quorum.agreed(&numbers) {
             nodes.leave_rest(answers);
             return Ok(agreed);
@@ -248,13 +271,16 @@ pub(super) async fn agree(
         if !nodes.quorum.is_majority(numbers.len()) {
             return Err(Failed::Error(nodes.unreachable(numbers.len(), &errors)));
         }
+
+        // Some nodes had already used this token. Retry with the largest one that they assigned.
         wanted = numbers.into_iter().max().unwrap_or(wanted);
     }
+
     Err(Failed::Busy)
 }
 
-/// Lets the slow nodes grant what a majority has granted, in the background. Nodes that exceed their time are marked, because the
-/// call may take effect there at any later time.
+/// After a majority has granted the hold, waits in the background for the remaining nodes. The
+/// nodes that time out are flagged, because the call may still take effect there later.
 fn finish<F>(nodes: &Arc<Nodes>, mut rest: Answers<F>, tally: &Tally, request: &AcquireRequest)
 where
     F: Future<Output = (usize, Cast)> + Send + 'static,
@@ -262,17 +288,20 @@ where
     if rest.open() == 0 {
         return;
     }
+
     let mut open = tally.open();
-    let (nodes, ttl) = (Arc::clone(nodes), request.ttl.as_duration());
+    let ttl = request.ttl.as_duration();
     let task = {
-        let nodes = Arc::clone(&nodes);
+        let nodes = Arc::clone(nodes);
         async move {
             while let Some((node, _)) = rest.next().await {
                 open.retain(|other| *other != node);
             }
+
             for node in &open {
                 nodes.node(*node).may_follow(ttl);
             }
+
             rest.extend(STALLED_AFTER);
             while rest.next().await.is_some() {}
         }
@@ -280,8 +309,11 @@ where
     nodes.leave(task);
 }
 
-/// Undoes the grants of a failed attempt: at once where a node granted it, and later where a slow node still does. Returns whether
-/// all nodes that granted have confirmed it. The attempt does not count at a node that has not.
+/// Undoes the grants of a failed attempt: immediately on the nodes that have granted it, and in the
+/// background on slow nodes that grant it later.
+///
+/// Returns whether all nodes in the first group confirmed this within `node_timeout`. A node cannot
+/// vote on the attempt again until it has confirmed.
 async fn undo<F>(
     nodes: &Arc<Nodes>,
     request: &Arc<AcquireRequest>,
@@ -297,12 +329,15 @@ where
     if granted.is_empty() && rest.open() == 0 {
         return true;
     }
+
     for node in granted.iter().chain(&silent) {
         nodes.node(*node).doubt(request.hold);
     }
+
     let (done, is_done) = oneshot::channel();
     let task = {
-        let (nodes, request) = (Arc::clone(nodes), Arc::clone(request));
+        let nodes = Arc::clone(nodes);
+        let request = Arc::clone(request);
         async move {
             let now = async {
                 let taken = granted
@@ -311,38 +346,45 @@ where
                 let is_clean = join_all(taken).await.into_iter().all(|is_taken| is_taken);
                 let _ = done.send(is_clean);
             };
+
             let later = async {
                 rest.extend(STALLED_AFTER);
                 let mut taken = FuturesUnordered::new();
                 let mut is_open = true;
                 while is_open || !taken.is_empty() {
                     tokio::select! {
-                        answer = rest.next(), if is_open => match answer {
+                        response = rest.next(), if is_open => match response {
                             None => is_open = false,
-                            Some((node, cast)) if matches!(cast.vote, Ok(AcquireResponse::Granted(_))) => {
+                            Some((node, cast))
+                                if matches!(cast.vote, Ok(AcquireResponse::Granted(_))) =>
+                            {
                                 taken.push(take_back(&nodes, node, &request));
                             }
-                            // The node did not grant, so no command was sent that could undo a later grant.
+                            // The node did not grant the attempt, so no undo is sent that could
+                            // affect a later grant.
                             Some((node, _)) => nodes.node(node).settled(request.hold),
                         },
                         _ = taken.next(), if !taken.is_empty() => {}
                     }
                 }
             };
+
             join(now, later).await;
         }
     };
+
     nodes.leave(task);
     matches!(timeout(patience, is_done).await, Ok(Ok(true)))
 }
 
-/// Undoes the grant of one node, and returns whether the node confirmed it.
+/// Undoes one node's grant, and returns whether the node confirmed that.
 async fn take_back(nodes: &Nodes, index: usize, request: &AcquireRequest) -> bool {
     let node = nodes.node(index);
     let taken = async {
         let connection = node.connection().await?;
         nodes.calls.take_back(&connection, request).await
     };
+
     let is_taken = matches!(timeout(STALLED_AFTER, taken).await, Ok(Ok(())));
     if is_taken {
         node.settled(request.hold);

@@ -1,4 +1,4 @@
-//! The configuration of the backend.
+//! The configuration of the Redlock backend.
 
 use std::time::Duration;
 
@@ -9,29 +9,34 @@ use crate::redis::{
     connection::{CredentialsSource, TlsSource},
 };
 
-/// The configuration of a [`super::Redlock`].
+/// The configuration of a [`super::RedlockBackend`].
 #[derive(Clone)]
 pub struct RedlockConfig {
-    /// The nodes' URLs, as [`RedisConfig::url`]: an odd number from 3 to 15, all different servers.
+    /// The nodes' URLs, in the format of [`RedisConfig::url`]. They must name an odd number of
+    /// distinct servers, from 3 to 15.
     pub nodes: Vec<String>,
-    /// Asked before each connection is made; the same at every node.
+    /// The credentials for all nodes, read for each new connection.
     pub credentials: CredentialsSource,
-    /// Asked before each TLS connection is made. Needed for `rediss://`.
+    /// The TLS configuration, read for each new connection. Required for `rediss://`.
     pub tls: Option<TlsSource>,
-    /// How long the nodes have to answer one step of a call. A node that does not answer in this time counts as down. At most a
-    /// fifth of the ttl. Absent: a twentieth of the ttl, between 5 ms and 250 ms.
+    /// How long the nodes may take to respond to one phase of a call, capped at a fifth of the ttl.
+    /// A node that takes longer is treated as down.
+    ///
+    /// The default is a twentieth of the ttl, clamped to between 5 ms and 250 ms.
     pub node_timeout: Option<Duration>,
-    /// The longest ttl of any caller: a node that restarted does not count until this time has passed.
+    /// The longest ttl that any caller may use. A restarted node may not vote until this time has
+    /// passed.
     pub max_ttl: Ttl,
-    /// Whether nodes count that may evict locks (`maxmemory-policy` other than `noeviction`).
+    /// Whether a node may vote even though it may evict locks (`maxmemory-policy` other than
+    /// `noeviction`).
     pub allow_eviction: bool,
-    /// As [`RedisConfig::remember`], at each node.
+    /// How long each node keeps a key's last token. See [`RedisConfig::keep_tokens`].
     pub remember: Duration,
-    /// How long making a connection may take, with TLS and authentication.
+    /// The timeout for dialing, including TLS and authentication.
     pub connect_timeout: Duration,
 }
 
-/// Why a list of nodes is invalid.
+/// The reason why a list of nodes is invalid.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum InvalidNodes {
     /// The number of nodes is too small, too large, or even.
@@ -40,33 +45,34 @@ pub enum InvalidNodes {
     /// The URL of a node is invalid.
     #[error("node {node} (counted from 1): {source}")]
     Url {
-        /// The number of the node, from 1.
+        /// The node's position in the list, starting at 1.
         node: usize,
-        /// The fault.
+        /// The reason why the URL is invalid.
         source: InvalidUrl,
     },
-    /// A server occurs twice, and would have two votes.
+    /// A server is listed twice, and would have two votes.
     #[error("the server {server} is named twice: name independent servers")]
     Twice {
-        /// The server.
+        /// The server's address.
         server: String,
     },
 }
 
 impl InvalidNodes {
-    /// The kind of failure, for metrics.
+    /// Returns the error category, for metrics.
     pub const fn category(&self) -> pawl_lock::backend::ErrorCategory {
         pawl_lock::backend::ErrorCategory::Config
     }
 }
 
 impl RedlockConfig {
-    /// Upper bound of the default for `node_timeout`.
+    /// The upper bound of the default `node_timeout`.
     const LONGEST: Duration = Duration::from_millis(250);
-    /// Lower bound of the default for `node_timeout`.
+    /// The lower bound of the default `node_timeout`.
     const SHORTEST: Duration = Duration::from_millis(5);
 
-    /// The defaults for these nodes: no password, no TLS, ttls of up to five minutes.
+    /// Returns the default configuration for these nodes: no password, no TLS, and a maximum ttl of
+    /// five minutes.
     pub fn new(nodes: impl IntoIterator<Item = impl Into<String>>) -> Self {
         let one = RedisConfig::new("");
         Self {
@@ -81,7 +87,7 @@ impl RedlockConfig {
         }
     }
 
-    /// How long the nodes have to answer one step of a call with this ttl.
+    /// Returns how long the nodes may take to respond to one phase of a call with this ttl.
     pub fn patience(&self, ttl: Ttl) -> Duration {
         let ttl = ttl.as_duration();
         match self.node_timeout {
@@ -90,12 +96,12 @@ impl RedlockConfig {
         }
     }
 
-    /// How long the nodes have to answer a call without a ttl.
+    /// Returns how long the nodes may take to respond to a call that has no ttl.
     pub fn patience_without_ttl(&self) -> Duration {
         self.node_timeout.unwrap_or(Self::LONGEST)
     }
 
-    /// The configuration of one node.
+    /// Returns the connection settings for one node.
     pub(super) fn node(&self, url: &str) -> RedisConfig {
         RedisConfig {
             credentials: self.credentials.clone(),
@@ -116,9 +122,11 @@ mod tests {
         let patience = |config: &RedlockConfig, millis| {
             config.patience(Ttl::try_new(Duration::from_millis(millis)).unwrap())
         };
+
         assert_eq!(patience(&config, 100), Duration::from_millis(5));
         assert_eq!(patience(&config, 2_000), Duration::from_millis(100));
         assert_eq!(patience(&config, 60_000), Duration::from_millis(250));
+
         config.node_timeout = Some(Duration::from_secs(1));
         assert_eq!(patience(&config, 2_000), Duration::from_millis(400));
         assert_eq!(patience(&config, 60_000), Duration::from_secs(1));

@@ -1,4 +1,4 @@
-//! The longest ttl of any lease, also after `lease.maxTtl` was reduced.
+//! Tracks the longest ttl that any lease may have, even after `lease.maxTtl` has been reduced.
 
 use std::time::Duration;
 
@@ -6,16 +6,18 @@ use parking_lot::Mutex;
 use pawl_lock::Ttl;
 use tokio::time::Instant;
 
-/// How much later than this one other sidecars may read a change of the policy.
+/// How much later than this sidecar the others may see a policy change.
 const HEARD_WITHIN: Duration = Duration::from_mins(5);
 
-/// The longest ttl of any lease: `lease.maxTtl`. A smaller value takes effect once the leases of the earlier policy have ended,
-/// because a node that restarts meanwhile may forget one of them.
+/// The longest ttl that any lease may have, which is normally `lease.maxTtl`.
+///
+/// A reduction takes effect only after the leases granted under the previous policy have expired,
+/// because a node that restarts in the meantime may forget one of them.
 pub(super) struct LongestTtl(Mutex<Ttls>);
 
 struct Ttls {
     now: Ttl,
-    /// An earlier, longer value, and until when leases with it may exist.
+    /// An earlier, longer value, and the time until which leases may still use it.
     before: Option<(Ttl, Instant)>,
 }
 
@@ -42,8 +44,10 @@ impl Ttls {
     fn set(&mut self, max_ttl: Ttl, now: Instant) {
         let longest = self.get(now);
         self.now = max_ttl;
+
         if longest > max_ttl {
-            // If the longer value is from an even earlier edit, this is later than necessary. That costs time, but no lock.
+            // If `longest` comes from an even earlier edit, this is later than necessary. That
+            // keeps restarted nodes from voting for longer, but is safe.
             let until = now + longest.as_duration() + HEARD_WITHIN;
             self.before = Some((longest, until));
         }
@@ -69,10 +73,13 @@ mod tests {
             now: ttl(600),
             before: None,
         };
+
         longest.set(ttl(10), start);
         assert_eq!(longest.get(start), ttl(600));
+
         longest.set(ttl(900), start);
         assert_eq!(longest.get(start), ttl(900));
+
         longest.set(ttl(5), start);
         let over = start + Duration::from_secs(900) + HEARD_WITHIN;
         assert_eq!(longest.get(over - Duration::from_secs(1)), ttl(900));

@@ -1,4 +1,4 @@
-//! One node: its connection, and whether its votes count.
+//! One Redlock node: its connection, and whether it may vote.
 
 use std::{collections::HashMap, sync::Arc, time::Duration};
 
@@ -16,25 +16,27 @@ use crate::redis::{
     probe,
 };
 
-/// The most attempts that are in doubt at one node. Beyond that, no attempt counts there.
+/// The maximum number of attempts with pending undos on one node. Beyond it, the node may not vote
+/// on any attempt.
 const MAX_DOUBTS: usize = 10_000;
 
-/// One node.
+/// One of the independent Redis servers.
 pub(super) struct Node {
     link: Link,
     state: Mutex<LateCalls>,
 }
 
+/// Tracks the commands that may still reach a node after their call has returned.
 #[derive(Default)]
 struct LateCalls {
-    /// Attempts that do not count at this node: a command that undoes their grant is under way, and might undo a later grant of
-    /// the same attempt.
+    /// The attempts that this node may not vote on, because a command that undoes their grant is in
+    /// flight and might undo a later grant of the same attempt.
     doubts: HashMap<HoldId, Doubt>,
-    /// Until when a cancelled call may still take effect.
+    /// The time until which a timed-out call may still take effect.
     late_until: Option<Instant>,
 }
 
-/// The calls of one attempt that are being undone.
+/// The calls of one attempt that are still being undone.
 struct Doubt {
     until: Instant,
     calls: u32,
@@ -48,7 +50,7 @@ impl Node {
         }
     }
 
-    /// The server as messages name it.
+    /// Returns the server's name for logs and error messages.
     pub(super) fn name(&self) -> String {
         self.link.endpoint().name()
     }
@@ -61,7 +63,8 @@ impl Node {
         self.link.connection().await
     }
 
-    /// The reason why the node's grants do not count, if there is one. `longest` is the longest ttl in use.
+    /// Returns the reason why this node may not vote, if there is one. `longest_ttl` is the longest
+    /// ttl that any lease may have.
     pub(super) fn unfit(
         &self,
         connection: &Connection,
@@ -79,10 +82,12 @@ impl Node {
                 ),
             });
         }
+
         probe::eviction(&connection.server(), allow_eviction).filter(|finding| finding.is_fatal)
     }
 
-    /// The error of a call to an unfit node. While the attempt is in doubt, the call fails too.
+    /// Returns an error if this node may not vote on the attempt, either because the node is
+    /// ineligible or because an undo of the attempt is pending.
     pub(super) fn refuse(
         &self,
         connection: &Connection,
@@ -98,6 +103,7 @@ impl Node {
             let error = BackendError::new(category, CallOutcome::NotApplied, finding.message);
             return Some(error.with_reason(finding.reason));
         }
+
         self.is_doubted(hold).then(|| {
             BackendError::new(
                 ErrorCategory::Unavailable,
@@ -110,13 +116,15 @@ impl Node {
         })
     }
 
-    /// Excludes the attempt from this node until [`Self::settled`] was called as often, or [`Self::trust`] once.
+    /// Bars this node from voting on the attempt until each call of this method has been matched by
+    /// a [`Self::finish_undo`], or until [`Self::clear_pending_undos`] is called.
     pub(super) fn doubt(&self, hold: HoldId) {
         let now = Instant::now();
         let mut state = self.state();
         if state.doubts.len() >= MAX_DOUBTS {
             state.doubts.retain(|_, doubt| doubt.until > now);
         }
+
         let doubt = state.doubts.entry(hold).or_insert(Doubt {
             until: now,
             calls: 0,
@@ -125,7 +133,8 @@ impl Node {
         doubt.calls += 1;
     }
 
-    /// Notes that one call of the attempt was undone, or had no effect. Others may still be under way.
+    /// Records that one call of the attempt was undone or had no effect. Others may still be
+    /// pending.
     pub(super) fn settled(&self, hold: HoldId) {
         let mut state = self.state();
         if let Some(doubt) = state.doubts.get_mut(&hold) {
@@ -136,7 +145,8 @@ impl Node {
         }
     }
 
-    /// Ends the doubt: a tombstone keeps earlier calls of the attempt from taking effect.
+    /// Forgets all pending undos of an attempt that has been released or abandoned. Where needed, a
+    /// tombstone keeps its earlier calls from taking effect.
     pub(super) fn trust(&self, hold: HoldId) {
         self.state().doubts.remove(&hold);
     }
@@ -146,6 +156,7 @@ impl Node {
         if state.doubts.is_empty() {
             return false;
         }
+
         state.doubts.len() > MAX_DOUBTS
             || state
                 .doubts
@@ -153,15 +164,15 @@ impl Node {
                 .is_some_and(|doubt| doubt.until > Instant::now())
     }
 
-    /// A call was given up unanswered: for this long and the life of a tombstone it may still take effect.
+    /// Records that a call timed out. It may still take effect for `ttl` plus [`TOMBSTONE_MARGIN`].
     pub(super) fn may_follow(&self, ttl: Duration) {
         let until = Some(Instant::now() + ttl + TOMBSTONE);
         let mut state = self.state();
-        // A call with a longer ttl may have been given up before.
+        // An earlier call with a longer ttl may have timed out too.
         state.late_until = state.late_until.max(until);
     }
 
-    /// Whether a call that was given up may still take effect.
+    /// Returns whether a timed-out call may still take effect.
     pub(super) fn may_be_late(&self) -> bool {
         self.state()
             .late_until
@@ -185,8 +196,10 @@ mod tests {
             config.node("redis://a").endpoint().unwrap(),
             None,
         ));
+
         node.may_follow(Duration::from_hours(1));
         let until = node.state().late_until;
+
         node.may_follow(Duration::ZERO);
         assert_eq!(node.state().late_until, until);
     }
@@ -196,18 +209,23 @@ mod tests {
         let config = RedlockConfig::new(["redis://a"]);
         let endpoint = config.node("redis://a").endpoint().unwrap();
         let node = Node::new(Link::new(endpoint, None));
-        let (one, other) = (HoldId::from_bits(1), HoldId::from_bits(2));
+        let one = HoldId::from_bits(1);
+        let other = HoldId::from_bits(2);
+
         node.doubt(one);
         assert!(node.is_doubted(one) && !node.is_doubted(other));
         node.trust(one);
         assert!(!node.is_doubted(one));
-        // The second call of an attempt fails at once while the grant of the first is still to be taken back.
+
+        // The attempt's second call fails immediately, while the first call's grant has yet to be
+        // undone.
         node.doubt(one);
         node.doubt(one);
         node.settled(one);
         assert!(node.is_doubted(one));
         node.settled(one);
         assert!(!node.is_doubted(one));
+
         assert!(!node.may_be_late());
         node.may_follow(Duration::ZERO);
         assert!(node.may_be_late());
@@ -218,6 +236,7 @@ mod tests {
         let config = RedlockConfig::new(["redis://a"]);
         let endpoint = config.node("redis://a").endpoint().unwrap();
         let node = Node::new(Link::new(endpoint, None));
+
         for bits in 0..=MAX_DOUBTS as u128 {
             node.doubt(HoldId::from_bits(bits));
         }

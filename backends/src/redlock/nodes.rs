@@ -1,4 +1,4 @@
-//! Asks all nodes at once.
+//! Sends a call to all nodes at once, and collects their responses.
 
 use std::{
     sync::{
@@ -25,11 +25,11 @@ use tokio::{
 use super::{RedlockConfig, longest::LongestTtl, node::Node};
 use crate::redis::{calls::Calls, connection::STALLED_AFTER};
 
-/// The most calls that are finished in the background at once. Beyond that the rest of a call is dropped. Its commands are sent
-/// all the same.
+/// The maximum number of background tasks that finish calls. Beyond it, the rest of a call is
+/// dropped, although the commands that it has already queued are still sent.
 const MAX_LEFT: usize = 256;
 
-/// All nodes, and the state that their calls share.
+/// All nodes of a backend, and the state that their calls share.
 pub(super) struct Nodes {
     pub(super) config: RedlockConfig,
     pub(super) quorum: Quorum,
@@ -37,12 +37,12 @@ pub(super) struct Nodes {
     pub(super) clock: Clock,
     pub(super) longest: LongestTtl,
     all: Vec<Node>,
-    /// Background tasks that finish calls whose callers have their answer.
+    /// The tasks that finish calls which have already returned to their callers.
     left: Mutex<JoinSet<()>>,
     is_disconnected: AtomicBool,
 }
 
-/// The answers of the nodes to a call, as they arrive, each with the node's index.
+/// The nodes' responses to a call, in the order of arrival, each with the node's index.
 pub(super) struct Answers<F> {
     pending: FuturesUnordered<F>,
     until: Instant,
@@ -68,35 +68,39 @@ impl Nodes {
         }
     }
 
-    /// Notes a ttl in use. The connection to a silent node is replaced after a fraction of the shortest one.
+    /// Reports a ttl in use to every connection manager, whose response timeout is a fraction of
+    /// the shortest ttl.
     pub(super) fn note(&self, ttl: Ttl) {
         for node in &self.all {
             node.link().note(ttl.as_duration());
         }
     }
 
-    /// Closes the connections, unless a node hides its uptime: the age of its connection is all that is known of that.
+    /// Closes all connections, and returns whether it did. They stay open if a node hides its
+    /// uptime, because the age of its connection is then the only evidence of that uptime.
     pub(super) fn disconnect(&self) -> bool {
         let mut open = self.all.iter().filter_map(|node| node.link().current());
         if open.any(|connection| connection.server().uptime.is_zero()) {
             return false;
         }
+
         self.all.iter().for_each(|node| node.link().disconnect());
         self.is_disconnected.store(true, Ordering::Relaxed);
         true
     }
 
-    /// After [`Self::disconnect`], waits for the connections to a majority. They may take longer than a node has for a call.
+    /// After [`Self::disconnect`], waits until a majority of the nodes is connected again. Dialing
+    /// may take longer than the node timeout of a call allows.
     pub(super) async fn reconnected(&self) {
         if self.is_disconnected.load(Ordering::Relaxed) {
-            let made: FuturesUnordered<_> = self.all.iter().map(Node::connection).collect();
-            let made = made.filter(|made| std::future::ready(made.is_ok()));
-            made.take(self.quorum.majority()).count().await;
+            let dials: FuturesUnordered<_> = self.all.iter().map(Node::connection).collect();
+            let connected = dials.filter(|dialed| std::future::ready(dialed.is_ok()));
+            connected.take(self.quorum.majority()).count().await;
             self.is_disconnected.store(false, Ordering::Relaxed);
         }
     }
 
-    /// The number that this sidecar proposes for a hold: its wall clock in milliseconds.
+    /// Returns the token that this sidecar proposes for a hold: its wall clock in milliseconds.
     pub(super) fn proposed(&self) -> u64 {
         u64::try_from(self.clock.wall().unix_millis()).unwrap_or(0)
     }
@@ -109,7 +113,7 @@ impl Nodes {
         self.all.iter()
     }
 
-    /// Asks all nodes at once, and waits for their answers for at most `patience`.
+    /// Sends a call to all nodes at once. Their responses are awaited for at most `timeout`.
     pub(super) fn ask<F, T>(
         self: &Arc<Self>,
         patience: Duration,
@@ -121,7 +125,7 @@ impl Nodes {
         self.ask_some(0..self.all.len(), patience, call)
     }
 
-    /// Asks some of the nodes.
+    /// Like [`Self::broadcast`], but only for the nodes with the given indices.
     pub(super) fn ask_some<F, T>(
         self: &Arc<Self>,
         nodes: impl IntoIterator<Item = usize>,
@@ -141,8 +145,8 @@ impl Nodes {
         }
     }
 
-    /// Finishes a task in the background, after its caller was answered. Drops it if too many are running; commands that it has
-    /// sent still arrive.
+    /// Runs a task in the background, so that its caller can return. If too many are running, the
+    /// task is dropped. The commands that it has already sent still arrive.
     pub(super) fn leave(&self, task: impl Future<Output = ()> + Send + 'static) {
         let mut left = self.left.lock();
         while left.try_join_next().is_some() {}
@@ -151,7 +155,7 @@ impl Nodes {
         }
     }
 
-    /// Reads the remaining answers in the background.
+    /// Reads and ignores the remaining responses in the background.
     pub(super) fn leave_rest<F, T>(&self, mut rest: Answers<F>)
     where
         F: Future<Output = (usize, T)> + Send + 'static,
@@ -163,16 +167,17 @@ impl Nodes {
         }
     }
 
-    /// The error for a call that too few nodes answered, with the most useful cause.
+    /// Creates the error for a call that too few nodes responded to, based on the most useful of
+    /// their errors.
     pub(super) fn unreachable(&self, answered: usize, errors: &[BackendError]) -> BackendError {
-        // A cause that an administrator has to remove comes before a temporary one.
-        let told = errors.iter().max_by_key(|error| match error.category() {
+        // Prefer an error that an administrator must fix to a temporary one.
+        let cause = errors.iter().max_by_key(|error| match error.category() {
             ErrorCategory::Config | ErrorCategory::Tls | ErrorCategory::Unsafe => 3,
             ErrorCategory::Full => 2,
             ErrorCategory::Timeout => 0,
             _ => 1,
         });
-        let category = told.map_or(ErrorCategory::Timeout, BackendError::category);
+        let category = cause.map_or(ErrorCategory::Timeout, BackendError::category);
         let reason = match category {
             ErrorCategory::Config => reasons::AUTH_FAILED,
             ErrorCategory::Tls => reasons::TLS_FAILED,
@@ -180,8 +185,8 @@ impl Nodes {
             _ => reasons::QUORUM_LOST,
         };
         // The node's own reason is more specific, such as a missing database or an old version.
-        let reason = told.and_then(BackendError::reason).unwrap_or(reason);
-        let told = told.map_or("no answer in time".to_owned(), ToString::to_string);
+        let reason = cause.and_then(BackendError::reason).unwrap_or(reason);
+
         let is_open = errors
             .iter()
             .any(|error| error.outcome() == CallOutcome::Unknown);
@@ -190,11 +195,13 @@ impl Nodes {
         } else {
             CallOutcome::NotApplied
         };
+
+        let detail = cause.map_or("no answer in time".to_owned(), ToString::to_string);
         BackendError::new(
             category,
             outcome,
             format!(
-                "only {answered} of {} Redis servers can be used and {} must: {told}",
+                "only {answered} of {} Redis servers can be used and {} must: {detail}",
                 self.quorum.nodes(),
                 self.quorum.majority(),
             ),
@@ -207,7 +214,7 @@ impl<F, T> Answers<F>
 where
     F: Future<Output = (usize, T)>,
 {
-    /// The next answer; `None` after the last one or when the time has passed.
+    /// Returns the next response, or `None` after the last one or after the timeout.
     pub(super) async fn next(&mut self) -> Option<(usize, T)> {
         timeout_at(self.until, self.pending.next())
             .await
@@ -215,12 +222,12 @@ where
             .flatten()
     }
 
-    /// The number of answers that are outstanding.
+    /// Returns the number of nodes that have not responded yet.
     pub(super) fn open(&self) -> usize {
         self.pending.len()
     }
 
-    /// Gives the nodes more time, from now on.
+    /// Restarts the timeout, counting from now.
     pub(super) fn extend(&mut self, by: Duration) {
         self.until = Instant::now() + by;
     }

@@ -1,4 +1,4 @@
-//! Reads from the nodes: holders, marks, the highest fenced token, their configuration.
+//! The calls that do not change holds: inspections, marks, fences and health checks.
 
 use std::{sync::Arc, time::Duration};
 
@@ -12,20 +12,28 @@ use pawl_lock::{
 use super::{nodes::Nodes, tally::held};
 use crate::redis::{probe, reply::Probed};
 
-/// The holders of a key: those that a majority of the nodes reports.
+/// The maximum number of rounds in which one call presents a token to the nodes.
+const MAX_ROUNDS: u32 = 4;
+
+/// Returns the holders of a key that a majority of the nodes reports, and the highest waiter count
+/// that any node reports.
 pub(super) async fn inspect(nodes: &Arc<Nodes>, key: &Key) -> Result<KeyInspection, BackendError> {
     let quorum = nodes.quorum;
     let mut answers = nodes.ask(nodes.config.patience_without_ttl(), |nodes, index| {
         let key = key.clone();
         async move {
-            let seen = async {
+            let call = async {
                 let connection = nodes.node(index).connection().await?;
                 nodes.calls.inspect(&connection, &key).await
             };
-            (index, seen.await)
+            (index, call.await)
         }
     });
-    let (mut answered, mut waiters, mut shown, mut errors) = (0, 0, Vec::new(), Vec::new());
+
+    let mut answered = 0;
+    let mut waiters = 0;
+    let mut shown = Vec::new();
+    let mut errors = Vec::new();
     while let Some((_, answer)) = answers.next().await {
         match answer {
             Ok(seen) => {
@@ -35,11 +43,13 @@ pub(super) async fn inspect(nodes: &Arc<Nodes>, key: &Key) -> Result<KeyInspecti
             }
             Err(error) => errors.push(error),
         }
+
         if quorum.is_majority(answered) && !is_open(nodes, &shown, answers.open()) {
             break;
         }
     }
     nodes.leave_rest(answers);
+
     if !quorum.is_majority(answered) {
         return Err(nodes.unreachable(answered, &errors));
     }
@@ -49,7 +59,8 @@ pub(super) async fn inspect(nodes: &Arc<Nodes>, key: &Key) -> Result<KeyInspecti
     })
 }
 
-/// Whether the `open` outstanding answers could give a holder its majority.
+/// Returns whether the `pending` responses could give some holder a majority that it does not have
+/// yet.
 fn is_open(nodes: &Nodes, shown: &[Holder], open: usize) -> bool {
     let quorum = nodes.quorum;
     shown.iter().any(|holder| {
@@ -59,10 +70,11 @@ fn is_open(nodes: &Nodes, shown: &[Holder], open: usize) -> bool {
     })
 }
 
-/// Reads a mark, or writes it to a majority.
+/// Reads a mark, or writes a new one to a majority of the nodes.
 ///
-/// The mark of one node is enough for a reader, because only a run that is done writes one. A node may lose its marks by a restart, so
-/// the reader waits for all nodes before it answers that there is none.
+/// For a read, a mark on a single node is enough, because only a finished run writes one. A node
+/// may lose its marks in a restart, so a read waits for all nodes before it reports that there is
+/// no mark.
 pub(super) async fn mark(
     nodes: &Arc<Nodes>,
     key: &Key,
@@ -79,7 +91,10 @@ pub(super) async fn mark(
             (index, seen.await)
         }
     });
-    let (mut with, mut without, mut errors) = (0, 0, Vec::new());
+
+    let mut with = 0;
+    let mut without = 0;
+    let mut errors = Vec::new();
     while let Some((_, answer)) = answers.next().await {
         match answer {
             Ok(Some(mark)) if new.is_none_or(|new| new.token == mark.token) => {
@@ -94,6 +109,7 @@ pub(super) async fn mark(
         }
     }
     nodes.leave_rest(answers);
+
     if quorum.is_majority(without) {
         return Ok(None);
     }
@@ -101,15 +117,17 @@ pub(super) async fn mark(
     Err(error.with_outcome(CallOutcome::Unknown))
 }
 
-/// Whether a token is the newest: no node of a majority has seen a larger one. A larger token is written to a majority before it is
-/// returned, so that every later majority knows it.
+/// Checks whether a token is the newest, which means that no node in a majority has seen a larger
+/// one. A larger token is written to a majority before it is returned, so that every later majority
+/// knows it.
 pub(super) async fn fence(
     nodes: &Arc<Nodes>,
     key: &Key,
     token: FencingToken,
 ) -> Result<FenceResult, BackendError> {
     let mut presented = token;
-    // Each round presents the largest token so far. Another round is needed only if other callers present larger ones meanwhile.
+    // Each round presents the largest token seen so far. Further rounds are only needed while other
+    // callers present even larger ones.
     for _ in 0..MAX_ROUNDS {
         let (answered, highest) = present(nodes, key, presented).await?;
         if highest <= presented {
@@ -124,6 +142,7 @@ pub(super) async fn fence(
         }
         presented = highest;
     }
+
     Err(BackendError::new(
         ErrorCategory::Unavailable,
         CallOutcome::Unknown,
@@ -131,10 +150,8 @@ pub(super) async fn fence(
     ))
 }
 
-/// How often a fence is asked for one call.
-const MAX_ROUNDS: u32 = 4;
-
-/// Presents a token to all nodes. Returns how many nodes of a majority know the highest token, and that token.
+/// Presents a token to all nodes, and waits for a majority. Returns how many of those nodes have
+/// the highest token, and that token.
 async fn present(
     nodes: &Arc<Nodes>,
     key: &Key,
@@ -145,10 +162,10 @@ async fn present(
         let key = key.clone();
         async move {
             let node = nodes.node(index);
-            let seen = async {
+            let call = async {
                 let connection = node.connection().await?;
                 let verdict = nodes.calls.fence(&connection, &key, token).await?;
-                // A node that does not count is asked too, so that it knows the token when it counts again.
+                // A node that may not vote still gets the token, so that it knows it later.
                 match node.unfit(
                     &connection,
                     nodes.longest.get(),
@@ -162,36 +179,43 @@ async fn present(
                     )),
                 }
             };
-            (index, seen.await)
+            (index, call.await)
         }
     });
-    let (mut seen, mut errors) = (Vec::new(), Vec::new());
-    while !quorum.is_majority(seen.len()) {
+
+    let mut tokens = Vec::new();
+    let mut errors = Vec::new();
+    while !quorum.is_majority(tokens.len()) {
         match answers.next().await {
-            Some((_, Ok(FenceResult::Newest))) => seen.push(token),
-            Some((_, Ok(FenceResult::Stale { highest }))) => seen.push(highest),
+            Some((_, Ok(FenceResult::Newest))) => tokens.push(token),
+            Some((_, Ok(FenceResult::Stale { highest }))) => tokens.push(highest),
             Some((_, Err(error))) => errors.push(error),
             None => break,
         }
     }
     nodes.leave_rest(answers);
-    if !quorum.is_majority(seen.len()) {
-        return Err(nodes.unreachable(seen.len(), &errors));
+
+    if !quorum.is_majority(tokens.len()) {
+        return Err(nodes.unreachable(tokens.len(), &errors));
     }
-    let highest = seen.iter().copied().max().unwrap_or(token);
-    let tellers = seen.iter().filter(|other| **other == highest).count();
+
+    let highest = tokens.iter().copied().max().unwrap_or(token);
+    let tellers = tokens.iter().filter(|other| **other == highest).count();
     Ok((tellers, highest))
 }
 
-/// Checks all nodes.
+/// Checks the health of all nodes.
 pub(super) async fn check(nodes: &Arc<Nodes>) -> Result<Vec<Finding>, BackendError> {
-    // Enough time to make a connection first.
+    // Allow enough time to dial first.
     let patience = nodes.config.connect_timeout + Duration::from_millis(500);
     let mut answers = nodes.ask(patience, |nodes, index| async move {
-        let looked = look(&nodes, index).await;
-        (index, looked)
+        (index, look(&nodes, index).await)
     });
-    let (mut findings, mut fit, mut answered, mut errors) = (Vec::new(), 0, 0, Vec::new());
+
+    let mut findings = Vec::new();
+    let mut fit = 0;
+    let mut answered = 0;
+    let mut errors = Vec::new();
     let mut down: Vec<String> = nodes.iter().map(super::node::Node::name).collect();
     while let Some((index, answer)) = answers.next().await {
         match answer {
@@ -205,15 +229,19 @@ pub(super) async fn check(nodes: &Arc<Nodes>) -> Result<Vec<Finding>, BackendErr
             Err(error) => errors.push(error),
         }
     }
-    let is_set_up = |error: &BackendError| {
-        !matches!(
+
+    // A misconfiguration that prevents a majority is an error. Nodes that are just down become
+    // findings.
+    let is_misconfigured = |error: &BackendError| {
+        matches!(
             error.category(),
             ErrorCategory::Config | ErrorCategory::Tls | ErrorCategory::Unsafe
         )
     };
-    if !nodes.quorum.is_majority(answered) && !errors.iter().all(is_set_up) {
+    if !nodes.quorum.is_majority(answered) && errors.iter().any(is_misconfigured) {
         return Err(nodes.unreachable(answered, &errors));
     }
+
     if !down.is_empty() {
         down.sort();
         findings.push(Finding {
@@ -227,7 +255,8 @@ pub(super) async fn check(nodes: &Arc<Nodes>) -> Result<Vec<Finding>, BackendErr
             ),
         });
     }
-    // While a majority counts, findings about the others are not fatal.
+
+    // As long as a majority may vote, findings about the other nodes are not fatal.
     if nodes.quorum.is_majority(fit) {
         for finding in &mut findings {
             finding.is_fatal = false;
@@ -235,11 +264,12 @@ pub(super) async fn check(nodes: &Arc<Nodes>) -> Result<Vec<Finding>, BackendErr
     } else {
         findings.push(quorum_lost(nodes, fit));
     }
+
     findings.sort_by(|one, other| (one.reason, &one.message).cmp(&(other.reason, &other.message)));
     Ok(findings)
 }
 
-/// The finding when too few nodes count for a lock to be granted.
+/// Returns the finding for when too few nodes may vote to grant any lock.
 fn quorum_lost(nodes: &Nodes, fit: usize) -> Finding {
     Finding {
         reason: "QuorumLost",
@@ -254,7 +284,7 @@ fn quorum_lost(nodes: &Nodes, fit: usize) -> Finding {
     }
 }
 
-/// Whether a node counts, and the findings about it.
+/// Checks one node. Returns whether it may vote, and its findings.
 async fn look(nodes: &Nodes, index: usize) -> Result<(bool, Vec<Finding>), BackendError> {
     let node = nodes.node(index);
     let connection = node.connection().await?;
@@ -263,6 +293,7 @@ async fn look(nodes: &Nodes, index: usize) -> Result<(bool, Vec<Finding>), Backe
         clock_millis,
         can_tell,
     } = nodes.calls.probe(&connection).await?;
+
     let server = connection.server();
     let unfit = node.unfit(
         &connection,
@@ -270,6 +301,7 @@ async fn look(nodes: &Nodes, index: usize) -> Result<(bool, Vec<Finding>), Backe
         nodes.config.allow_eviction,
     );
     let is_fit = unfit.is_none();
+
     let mut findings: Vec<Finding> = unfit.into_iter().collect();
     findings.extend(probe::clock_finding(clock_millis));
     if server.replicas > Some(0) || server.is_replica {
@@ -286,5 +318,6 @@ async fn look(nodes: &Nodes, index: usize) -> Result<(bool, Vec<Finding>), Backe
     if !(can_tell && connection.can_hear()) {
         findings.push(probe::hints_forbidden());
     }
+
     Ok((is_fit, findings))
 }

@@ -1,4 +1,4 @@
-//! Counts the answers of the nodes to an attempt. Pure: it has neither sockets nor a clock.
+//! Counts the nodes' votes on an attempt. This module is pure: it uses no sockets and no clock.
 
 use std::time::Duration;
 
@@ -8,24 +8,25 @@ use pawl_lock::{
     quorum::{Ballot, Quorum, Vote, VoteResult},
 };
 
-/// The answers of the nodes to an attempt, so far.
+/// The nodes' responses to an attempt so far.
 #[derive(Debug)]
 pub struct Tally {
     quorum: Quorum,
     ballot: Ballot,
-    /// The nodes that granted it, with the tokens that they assigned.
+    /// The indices of the nodes that granted the attempt, with the tokens that they assigned.
     pub granted: Vec<(usize, BackendToken)>,
-    /// The largest token that these nodes had assigned before. Every majority has a node that knows the last hold.
+    /// The largest token that those nodes had assigned before. Every majority includes a node that
+    /// knows the previous hold.
     pub previous: Option<BackendToken>,
     refusals: Vec<BusyInfo>,
-    /// The errors of the others, including timeouts.
+    /// The errors of the nodes that did not vote, including timeouts.
     pub errors: Vec<BackendError>,
     heard: Vec<bool>,
     wanted: Option<RemoteWaiter>,
 }
 
 impl Tally {
-    /// A tally without answers.
+    /// Creates a counter without any votes.
     pub fn new(quorum: Quorum) -> Self {
         Self {
             quorum,
@@ -39,9 +40,11 @@ impl Tally {
         }
     }
 
-    /// Adds the answer of a node. `node` is below [`Quorum::nodes`], and occurs once.
+    /// Records a node's response. `node` must be less than [`Quorum::nodes`], and each node may be
+    /// recorded only once.
     pub fn note(&mut self, node: usize, answer: Result<AcquireResponse, BackendError>) {
         self.heard[node] = true;
+
         let vote = match answer {
             Ok(AcquireResponse::Granted(granted)) => {
                 self.granted.push((node, granted.token));
@@ -58,10 +61,11 @@ impl Tally {
                 Vote::Silent
             }
         };
+
         self.ballot.count(vote);
     }
 
-    /// Counts the nodes that have not answered as silent, and returns them.
+    /// Records a timeout for every node that has not responded, and returns their indices.
     pub fn close(&mut self) -> Vec<usize> {
         let late: Vec<usize> = (0..self.heard.len())
             .filter(|node| !self.heard[*node])
@@ -72,37 +76,39 @@ impl Tally {
         late
     }
 
-    /// The result that follows from the answers.
+    /// Returns the result of the votes so far.
     pub fn verdict(&self) -> VoteResult {
         self.ballot.result()
     }
 
-    /// The nodes that have not answered.
+    /// Returns the indices of the nodes that have not responded.
     pub fn open(&self) -> Vec<usize> {
         (0..self.heard.len())
             .filter(|node| !self.heard[*node])
             .collect()
     }
 
-    /// The number of nodes that voted.
+    /// Returns the number of nodes that granted or refused the attempt.
     pub fn answered(&self) -> usize {
         self.granted.len() + self.refusals.len()
     }
 
-    /// The oldest waiter that a node reported.
+    /// Returns the oldest waiter that any node reported.
     pub const fn wanted(&self) -> Option<RemoteWaiter> {
         self.wanted
     }
 
-    /// The answer to an attempt that is refused.
+    /// Combines the nodes' refusals into the response for a refused attempt.
     pub fn busy(&self) -> BusyInfo {
         let holders = || self.refusals.iter().filter_map(|busy| busy.holder.clone());
-        // Without a majority, nodes differ because a hold is on its way to them or from them.
+        // If no holder has a majority, a hold is just being granted or released. Report one of the
+        // holders anyway, preferring one that may be idle.
         let differing = || holders().max_by_key(|holder| holder.may_be_idle);
         let times = self.refusals.iter().filter_map(|busy| busy.retry_in);
+
         BusyInfo {
             holder: held(self.quorum, holders()).pop().or_else(differing),
-            // Places serve notifications only, and have no order.
+            // Queue entries only serve to receive hints, so they have no order.
             ahead: None,
             retry_in: self
                 .ballot
@@ -113,7 +119,7 @@ impl Tally {
     }
 }
 
-/// The one that has been waiting for longer.
+/// Returns the waiter that has been waiting longer.
 pub(super) fn oldest(
     one: Option<RemoteWaiter>,
     other: Option<RemoteWaiter>,
@@ -121,8 +127,8 @@ pub(super) fn oldest(
     one.into_iter().chain(other).max_by_key(|wanted| wanted.age)
 }
 
-/// The holders that a majority of nodes reports, matched by token and mode. The other fields come from the node that reports
-/// the latest expiry.
+/// Returns the holders that a majority of the nodes reports, matched by token and mode. The other
+/// fields come from the node that reports the latest expiry.
 pub fn held(quorum: Quorum, shown: impl IntoIterator<Item = Holder>) -> Vec<Holder> {
     let mut found: Vec<(usize, Holder)> = Vec::new();
     for holder in shown {
@@ -139,6 +145,7 @@ pub fn held(quorum: Quorum, shown: impl IntoIterator<Item = Holder>) -> Vec<Hold
             None => found.push((1, holder)),
         }
     }
+
     found.retain(|(count, _)| quorum.is_majority(*count));
     found.into_iter().map(|(_, holder)| holder).collect()
 }
@@ -177,13 +184,15 @@ mod tests {
         tally.note(1, refusal(holder(7, "after", 6)));
         assert_eq!(tally.verdict(), VoteResult::Busy);
         tally.note(2, refusal(holder(7, "before", 4)));
+
         let busy = tally.busy();
         assert_eq!(busy.holder, Some(holder(7, "after", 6)));
         assert_eq!(busy.retry_in, Some(Duration::from_secs(5)));
         assert_eq!(busy.ahead, None);
     }
 
-    /// Nodes disagree while a hold is released or taken. Without a holder the caller would be refused at once.
+    /// Nodes disagree while a hold is being released or granted. If the refusal named no holder,
+    /// the caller would be refused immediately.
     #[test]
     fn a_refusal_has_a_holder_though_the_nodes_disagree() {
         let mut tally = Tally::new(Quorum::try_new(3).unwrap());
@@ -191,8 +200,10 @@ mod tests {
             may_be_idle: true,
             ..holder(7, "a", 9)
         };
+
         tally.note(0, refusal(idle.clone()));
         tally.note(1, refusal(holder(8, "b", 9)));
+
         assert_eq!(tally.busy().holder, Some(idle));
     }
 
@@ -209,7 +220,9 @@ mod tests {
                 age: Duration::from_secs(4),
             }),
         };
+
         tally.note(1, Ok(AcquireResponse::Granted(granted)));
+
         assert_eq!(tally.open(), [0, 2]);
         assert_eq!(tally.close(), [0, 2]);
         assert_eq!(tally.verdict(), VoteResult::Unreachable);

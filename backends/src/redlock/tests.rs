@@ -19,6 +19,7 @@ fn made(nodes: &[&str]) -> Result<Redlock, InvalidNodes> {
 fn nodes_are_an_odd_number_of_different_servers() {
     let [a, b, c, d] = ["redis://a:1", "redis://b:1", "redis://a:2", "redis://d"];
     assert!(made(&[a, b, c]).is_ok());
+
     for (nodes, why) in [
         (&[a, b][..], "must be odd"),
         (&[a, b, c, d], "must be odd"),

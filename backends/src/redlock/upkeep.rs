@@ -17,7 +17,7 @@ use super::{
     tally::oldest,
 };
 
-/// Extends a hold at the nodes that still have it, which must be a majority.
+/// Extends a hold on the nodes that still have it, which must be a majority.
 pub(super) async fn renew(
     nodes: &Arc<Nodes>,
     request: &RenewRequest,
@@ -25,6 +25,7 @@ pub(super) async fn renew(
     let start = nodes.clock.now();
     let quorum = nodes.quorum;
     nodes.note(request.ttl);
+
     let request = Arc::new(request.clone());
     let proposed = Some(nodes.proposed());
     let mut answers = nodes.ask(nodes.config.patience(request.ttl), |nodes, index| {
@@ -41,8 +42,12 @@ pub(super) async fn renew(
             (index, renewed.await)
         }
     });
-    let (mut extended, mut strangers, mut errors) = (0, 0, Vec::new());
-    let (mut longest, mut numbered) = (None, Vec::new());
+
+    let mut extended = 0;
+    let mut strangers = 0;
+    let mut errors = Vec::new();
+    let mut longest = None;
+    let mut numbered = Vec::new();
     while let Some((node, answer)) = answers.next().await {
         match answer {
             Ok(RenewResponse::Extended { wanted, token, .. }) => {
@@ -53,6 +58,8 @@ pub(super) async fn renew(
             Ok(RenewResponse::NotOwner) => strangers += 1,
             Err(error) => errors.push(error),
         }
+
+        // Stop as soon as one outcome has a majority, or neither can still reach one.
         let open = answers.open();
         if quorum.is_majority(extended)
             || quorum.is_majority(strangers)
@@ -62,6 +69,7 @@ pub(super) async fn renew(
         }
     }
     nodes.leave_rest(answers);
+
     if quorum.is_majority(strangers) {
         return Ok(RenewResponse::NotOwner);
     }
@@ -76,6 +84,7 @@ pub(super) async fn renew(
     if !is_still_valid(start, nodes.clock.now(), request.ttl) {
         return Err(BackendError::timeout());
     }
+
     let token = if request.needs_new_token {
         Some(number(nodes, &request, numbered).await?)
     } else {
@@ -88,7 +97,8 @@ pub(super) async fn renew(
     })
 }
 
-/// The new token of a hold, from those that the nodes assigned.
+/// Derives a hold's new token from the tokens that the nodes assigned. Runs the second phase if no
+/// majority agrees.
 async fn number(
     nodes: &Arc<Nodes>,
     request: &RenewRequest,
@@ -98,6 +108,7 @@ async fn number(
     if let Some(agreed) = nodes.quorum.agreed(&numbers) {
         return Ok(agreed);
     }
+
     let largest = numbers.iter().max().copied().unwrap_or(request.token);
     let claim = Claim {
         key: request.key.clone(),
@@ -117,7 +128,7 @@ async fn number(
         })
 }
 
-/// Releases a hold at all nodes.
+/// Releases a hold on all nodes.
 pub(super) async fn release(
     nodes: &Arc<Nodes>,
     request: &ReleaseRequest,
@@ -129,7 +140,11 @@ pub(super) async fn release(
         let request = Arc::clone(&request);
         async move { (index, let_go(&nodes, index, &request).await) }
     });
-    let (mut owners, mut strangers, mut unsure, mut errors) = (0, 0, 0, Vec::new());
+
+    let mut owners = 0;
+    let mut strangers = 0;
+    let mut unsure = 0;
+    let mut errors = Vec::new();
     while let Some((_, answer)) = answers.next().await {
         match answer {
             Ok(Some(true)) => owners += 1,
@@ -137,11 +152,13 @@ pub(super) async fn release(
             Ok(None) => unsure += 1,
             Err(error) => errors.push(error),
         }
+
         if quorum.is_majority(owners) || quorum.is_majority(strangers) {
             break;
         }
     }
     nodes.leave_rest(answers);
+
     let ended = owners + strangers + unsure;
     if !quorum.is_majority(ended) {
         let error = nodes.unreachable(ended, &errors);
@@ -151,7 +168,8 @@ pub(super) async fn release(
             error.to_string(),
         ));
     }
-    // The nodes without an answer may have been part of the hold's majority.
+
+    // The nodes that did not report ownership may have been part of the hold's majority.
     let silent = quorum.nodes() - owners - strangers;
     Ok(ReleaseResponse {
         was_owner: owners > 0 && quorum.is_majority(owners + silent),
@@ -159,8 +177,10 @@ pub(super) async fn release(
     })
 }
 
-/// Releases a hold at one node, and returns whether it was there, if that is known. If a cancelled call may still take effect, a
-/// tombstone is left, so that the hold is not granted again.
+/// Releases a hold on one node, and returns whether the node had it, if that is known.
+///
+/// If a timed-out call may still take effect, this leaves a tombstone so that the hold cannot be
+/// granted again.
 async fn let_go(
     nodes: &Nodes,
     index: usize,
@@ -168,6 +188,7 @@ async fn let_go(
 ) -> Result<Option<bool>, BackendError> {
     let node = nodes.node(index);
     let connection = node.connection().await?;
+
     let ended = if !request.remaining_min_hold.is_zero() {
         Some(nodes.calls.rest(&connection, request).await?.was_owner)
     } else if node.may_be_late() || node.is_doubted(request.hold) {
@@ -186,14 +207,16 @@ async fn let_go(
             .await?;
         Some(released.was_owner)
     };
+
     node.trust(request.hold);
     Ok(ended)
 }
 
-/// Abandons an attempt at all nodes.
+/// Abandons an attempt on all nodes.
 ///
-/// It is settled once a majority has a tombstone: a late call can then take effect at a minority at most, which is no hold. A node
-/// that loses its tombstone by a restart has also lost the connection of such a call.
+/// The attempt is settled once a majority has a tombstone. A delayed call can then take effect on
+/// at most a minority, which does not make a hold. A node that loses its tombstone in a restart
+/// also loses the connection that carries such a call.
 pub(super) async fn abandon(
     nodes: &Arc<Nodes>,
     request: &AbandonRequest,
@@ -204,18 +227,20 @@ pub(super) async fn abandon(
         let request = Arc::clone(&request);
         async move {
             let node = nodes.node(index);
-            let gone = async {
+            let result = async {
                 let connection = node.connection().await?;
                 nodes.calls.abandon(&connection, &request).await
-            };
-            let gone = gone.await;
-            if gone.is_ok() {
+            }
+            .await;
+            if result.is_ok() {
                 node.trust(request.hold);
             }
-            (index, gone)
+            (index, result)
         }
     });
-    let (mut settled, mut errors) = (0, Vec::new());
+
+    let mut settled = 0;
+    let mut errors = Vec::new();
     while !quorum.is_majority(settled) {
         match answers.next().await {
             Some((_, Ok(AbandonResponse::Settled))) => settled += 1,
@@ -225,6 +250,7 @@ pub(super) async fn abandon(
         }
     }
     nodes.leave_rest(answers);
+
     if quorum.is_majority(settled) {
         return Ok(AbandonResponse::Settled);
     }

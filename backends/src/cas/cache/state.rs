@@ -1,4 +1,4 @@
-//! Changes of the known records, and the events that follow from them.
+//! Applies record changes to the cache, and derives backend events from them.
 
 use pawl_lock::{
     BackendToken, HoldId, Instant, Key,
@@ -8,7 +8,7 @@ use pawl_lock::{
 
 use super::{Cached, Lock, Moment, OwnClaim, RecordName, Role, Snapshot};
 
-/// How many records are remembered that this process has no part in.
+/// The maximum number of cached records in which this process has no claim.
 const MAX_IDLE: usize = 2_000;
 
 impl Cached {
@@ -20,24 +20,27 @@ impl Cached {
         Some(known.version.clone())
     }
 
-    /// Makes room for the record of a key: forgets the older half of those that this process has no part in, if there are too many.
+    /// Makes room for a new key. If there are too many records without a claim of this process,
+    /// evicts the older half of them.
     pub(super) fn make_room(&mut self, key: &Key) {
         if self.locks.len() < self.in_use + MAX_IDLE || self.locks.contains_key(key) {
             return;
         }
+
         let idle = self.locks.values().filter(|lock| lock.own.is_empty());
         let mut shown: Vec<Instant> = idle.map(|lock| lock.shown).collect();
         self.in_use = self.locks.len() - shown.len();
         if shown.len() <= MAX_IDLE / 2 {
             return;
         }
+
         shown.sort_unstable();
         let middle = shown[shown.len() / 2];
         self.locks
             .retain(|_, lock| !lock.own.is_empty() || lock.shown > middle);
     }
 
-    /// Notes a change, and answers the events that follow from it.
+    /// Applies a change that a watch reported, and returns the resulting events.
     pub(super) fn changed(
         &mut self,
         key: &Key,
@@ -53,25 +56,30 @@ impl Cached {
         let Some(lock) = locks.get_mut(key) else {
             return Vec::new();
         };
+
         let record = known.as_ref().map(|known| known.record.clone());
         if !lock.saw(known, moment.now, moment.now) {
             return Vec::new();
         }
+
         let record = record.unwrap_or_default();
         let revision = record.revision;
         let draft = RecordUpdate::new(record, moment.view(&lock.seen, heartbeats), 0);
+
         let mut events = Vec::new();
         let mut wanted = None;
         for own in &mut lock.own {
             let claim = draft.record.claim(own.id);
             match &own.part {
                 Role::Place(request) => {
-                    // A late event may show a grant that had expired when the last request was answered.
+                    // A late event may show a handover that had already expired when the last
+                    // response arrived, so only accept newer revisions.
                     let is_new = |claim: &Claim| own.revision > 0 && claim.revision > own.revision;
                     let given = claim.filter(|claim| claim.is_held() && is_new(claim));
                     let token = given.and_then(|claim| BackendToken::try_new(claim.token).ok());
                     if let (Some(claim), Some(token)) = (given, token) {
-                        // From now on it is a hold, for which waiters and a loss are reported.
+                        // Track the claim as a hold from now on, so that waiters and a loss are
+                        // reported for it.
                         *sessions += 1;
                         let granted = HoldGrant {
                             token,
@@ -95,7 +103,8 @@ impl Cached {
                     }
                 }
                 Role::Hold { session, .. } if claim.is_none() => {
-                    // A deleted record has no revision.
+                    // The hold is lost if this record is newer than its last confirmation, or was
+                    // deleted (revision 0).
                     if own.revision < revision || revision == 0 {
                         events.push(BackendEvent::SessionLost { session: *session });
                     }
@@ -104,6 +113,8 @@ impl Cached {
                 Role::Released => {}
             }
         }
+
+        // Report each remote waiter only once.
         let waiter = wanted.map(|(waiter, _)| waiter);
         if let Some((_, wanted)) = wanted.filter(|_| lock.notified != waiter) {
             let key = key.clone();
@@ -115,7 +126,8 @@ impl Cached {
 }
 
 impl Lock {
-    /// Notes the record as it was at `at`. Answers false if a newer one was seen.
+    /// Caches a record that has been unchanged since `unchanged_since`. Returns false, and changes
+    /// nothing, if a newer revision is already cached.
     pub(super) fn saw(&mut self, known: Option<Snapshot>, at: Instant, now: Instant) -> bool {
         let latest = self.latest.as_ref().map(|latest| latest.record.revision);
         if known
@@ -124,9 +136,11 @@ impl Lock {
         {
             return false;
         }
+
         let claims = known.iter().flat_map(|known| known.record.parts());
         self.seen.observe(claims, at);
-        (self.latest, self.shown) = (known, now);
+        self.latest = known;
+        self.shown = now;
         true
     }
 
@@ -147,6 +161,7 @@ impl OwnClaim {
             .queue_entry
             .map(|place| place.ttl)
             .unwrap_or_default();
+
         Self {
             id: request.hold,
             part: Role::Place(Box::new(request.clone())),

@@ -1,9 +1,12 @@
-//! The backend `bucket`: records in the objects of S3, Google Cloud Storage or Azure Blob Storage, by their conditional writes.
+//! The `bucket` backend, which stores records in S3, Google Cloud Storage or Azure Blob Storage by
+//! using conditional writes.
 //!
-//! * **One object a record.** Its version is its ETag or generation. An ETag may be a hash of the content, and no two writes of a lock
-//!   or a heartbeat have the same content.
-//! * **There are no notifications.** Waiters poll, and no hold is kept idle.
-//! * **Servers differ in the conditions that they check.** So they are [tried](probe) before the first write and the first deletion.
+//! * **Each record is one object.** Its version is the object's ETag or generation. An ETag may be
+//!   a hash of the content, which is safe because no two writes of a lock or a heartbeat have the
+//!   same content.
+//! * **There are no notifications.** Waiters poll, and idle holds are not retained.
+//! * **Not every server enforces preconditions**, so the server is [probed](probe) before the first
+//!   write and the first deletion.
 
 use std::{sync::Arc, time::Duration};
 
@@ -29,54 +32,61 @@ mod client;
 mod probe;
 mod transport;
 
-/// See [`Store::pace`]. Google Cloud Storage allows one write a second for each object.
+/// The interval between two writes of queue entries to one record. Google Cloud Storage allows only
+/// one write per second to each object.
 pub(crate) const PACE: Duration = Duration::from_millis(2_500);
-/// How many objects a page of a list has.
+/// The maximum number of objects in one page of a listing.
 const PAGE: usize = 1_000;
 
-/// The configuration of a [`Bucket`].
+/// The configuration of a [`Bucket`] backend.
 #[derive(Clone)]
 pub struct BucketConfig {
-    /// `s3://bucket/prefix`, `gs://bucket/prefix` or `az://container/prefix`. The prefix is optional.
+    /// `s3://bucket/prefix`, `gs://bucket/prefix` or `az://container/prefix`. The prefix is
+    /// optional.
     pub url: String,
-    /// The server, if it is not the cloud's own.
+    /// The URL of the server, if it is not the cloud provider's default.
     pub endpoint: Option<String>,
     /// The region of an S3 bucket.
     pub region: Option<String>,
-    /// The credentials; without any, the identity in the environment is used.
+    /// The credentials. If there are none, the cloud identity from the environment is used.
     pub login: ValueSource<Option<Login>>,
-    /// TLS to the server, read before new connections.
+    /// The TLS settings, which are read again whenever the connection pool is replaced.
     pub tls: ValueSource<Arc<rustls::ClientConfig>>,
-    /// The version of the policy's secret files.
+    /// Returns the version of the policy's secret files. When it changes, the credentials are read
+    /// again.
     pub files: FilesVersion,
-    /// Separates the keys of this policy from those of others.
+    /// The scope that separates the keys of this policy from those of others.
     pub scope: Scope,
-    /// How long the records of unused keys stay at least.
+    /// The minimum time for which the record of an unused key is kept.
     pub unused_after: Duration,
-    /// The clock.
+    /// The local clock. Its wall time is corrected to match the server's.
     pub clock: Clock,
 }
 
-/// A backend on one bucket.
+/// A backend that stores its locks in one bucket.
 pub type Bucket = CasBackend<BucketStore>;
 
-/// The records of one scope in a bucket.
+/// Stores the records of one scope as objects in a bucket.
 pub struct BucketStore {
     client: Client,
+    /// The path under which all objects of the scope are stored.
     folder: Path,
     floor: KnownFloor,
-    /// Set once the server has refused writes whose condition does not hold.
+    /// Set once a probe has shown that the server rejects writes whose precondition fails.
     is_safe: OnceCell<()>,
+    /// The result of the probe for conditional deletes.
     can_delete: OnceCell<bool>,
 }
 
 impl Bucket {
-    /// A backend that connects at its first call.
+    /// Creates the backend. It does not connect until its first call.
     pub fn open(config: BucketConfig) -> Self {
         let clock = config.clock.clone();
         let prefix = config.url.splitn(4, '/').nth(3).unwrap_or_default();
-        // One segment, so that the folder of a scope contains no other scope. No scope has a comma.
+        // Make the scope a single path segment, so that listing one scope never includes another.
+        // This is unambiguous, because no scope contains a comma.
         let scope = config.scope.as_str().replace('/', ",");
+
         let store = BucketStore {
             folder: Path::from(format!("{prefix}/{scope}")),
             client: Client::new(config),
@@ -96,52 +106,57 @@ impl BucketStore {
     }
 
     async fn get(&self, path: &Path) -> Result<Option<StoredRecord>, BackendError> {
-        let found = self.client.objects()?.get(path).await;
-        let Some(found) = self.unless_changed(found)? else {
+        let result = self.client.objects()?.get(path).await;
+        let Some(object) = self.unless_changed(result)? else {
             return Ok(None);
         };
-        let version = version(found.meta.e_tag.clone(), found.meta.version.clone());
-        let value = self.unless_changed(found.bytes().await)?;
+
+        let version = version(object.meta.e_tag.clone(), object.meta.version.clone());
+        let value = self.unless_changed(object.bytes().await)?;
         Ok(value.map(|value| StoredRecord::new(value.into(), version)))
     }
 
-    /// Writes an object if it has this version. Returns its new version.
+    /// Writes an object if it has the `expected` version or, for `None`, does not exist. Returns
+    /// the new version, or `None` if the precondition failed.
     async fn put(
         &self,
         path: &Path,
         value: Vec<u8>,
-        known: Option<&RecordVersion>,
+        expected: Option<&RecordVersion>,
     ) -> Result<Option<RecordVersion>, BackendError> {
-        let mode = known
+        let mode = expected
             .map(condition)
             .map_or(PutMode::Create, PutMode::Update);
-        let written = self
+
+        let result = self
             .client
             .objects()?
             .put_opts(path, value.into(), mode.into())
             .await;
         Ok(self
-            .unless_changed(written)?
-            .map(|written| version(written.e_tag, written.version)))
+            .unless_changed(result)?
+            .map(|object| version(object.e_tag, object.version)))
     }
 
-    /// Deletes an object if it has this version. Answers whether it did.
+    /// Deletes an object if it has the `expected` version or, for `None`, unconditionally. Returns
+    /// whether the object was deleted.
     async fn remove(
         &self,
         path: &Path,
-        known: Option<&RecordVersion>,
+        expected: Option<&RecordVersion>,
     ) -> Result<bool, BackendError> {
-        let objects = self.client.objects()?;
-        let deleted = transport::DELETE_IF
-            .scope(known.map(condition), objects.delete(path))
+        let store = self.client.objects()?;
+        let result = transport::DELETE_IF
+            .scope(expected.map(condition), store.delete(path))
             .await;
-        Ok(self.unless_changed(deleted)?.is_some())
+        Ok(self.unless_changed(result)?.is_some())
     }
 
-    /// The answer of the server; `None` if the object is missing or has another version.
-    fn unless_changed<T>(&self, answer: Result<T, Error>) -> Result<Option<T>, BackendError> {
-        match answer {
-            Ok(answer) => Ok(Some(answer)),
+    /// Converts the result of a request. Returns `None` if the object does not exist or a
+    /// precondition failed.
+    fn unless_changed<T>(&self, result: Result<T, Error>) -> Result<Option<T>, BackendError> {
+        match result {
+            Ok(value) => Ok(Some(value)),
             Err(
                 Error::NotFound { .. } | Error::Precondition { .. } | Error::AlreadyExists { .. },
             ) => Ok(None),
@@ -160,7 +175,9 @@ impl Store for BucketStore {
     }
 
     fn removal(&self, name: &RecordName) -> String {
-        let ((scheme, bucket), path) = (self.client.bucket(), self.path(name));
+        let (scheme, bucket) = self.client.bucket();
+        let path = self.path(name);
+
         match scheme {
             "gs" => format!("gcloud storage rm gs://{bucket}/{path}"),
             "az" => format!("az storage blob delete -c {bucket} -n {path}"),
@@ -172,12 +189,13 @@ impl Store for BucketStore {
         self.get(&self.path(name)).await
     }
 
-    async fn write(&self, put: ConditionalWrite<'_>) -> Result<WriteResult, BackendError> {
+    async fn write(&self, write: ConditionalWrite<'_>) -> Result<WriteResult, BackendError> {
         self.must_be_safe().await?;
-        let written = self
-            .put(&self.path(put.name), put.value, put.version)
+
+        let new_version = self
+            .put(&self.path(write.name), write.value, write.version)
             .await?;
-        Ok(written.map_or(WriteResult::Changed, WriteResult::Done))
+        Ok(new_version.map_or(WriteResult::Changed, WriteResult::Done))
     }
 
     async fn floor(&self) -> Result<u64, BackendError> {
@@ -189,6 +207,7 @@ impl Store for BucketStore {
     }
 
     async fn watch(&self, watcher: &impl Watcher) {
+        // A bucket has no notifications, so watch commands are ignored.
         loop {
             watcher.next_watch().await;
         }
@@ -196,20 +215,23 @@ impl Store for BucketStore {
 
     async fn list(&self, from: Option<String>) -> Result<RecordPage, BackendError> {
         let mut page = RecordPage::default();
+        // Only the sweep lists records, and it has nothing to do if they cannot be deleted.
         if !self.can_delete().await? {
             return Ok(page);
         }
-        let objects = self.client.objects()?;
-        let listed = match from {
-            Some(from) => objects.list_with_offset(Some(&self.folder), &from.into()),
-            None => objects.list(Some(&self.folder)),
+
+        let store = self.client.objects()?;
+        let listing = match from {
+            Some(from) => store.list_with_offset(Some(&self.folder), &from.into()),
+            None => store.list(Some(&self.folder)),
         };
-        let paths = listed
+        let paths = listing
             .take(PAGE)
             .map_ok(|object| object.location)
             .try_collect()
             .await;
         let paths: Vec<Path> = self.unless_changed(paths)?.unwrap_or_default();
+
         for path in &paths {
             page.records
                 .extend(self.get(path).await?.and_then(|stored| {
@@ -221,6 +243,7 @@ impl Store for BucketStore {
                     Some((name, stored))
                 }));
         }
+
         page.next = paths.get(PAGE - 1).map(Path::to_string);
         Ok(page)
     }
@@ -251,6 +274,7 @@ impl Store for BucketStore {
     }
 }
 
+/// Packs an object's ETag and generation into a record version, one per line.
 fn version(e_tag: Option<String>, generation: Option<String>) -> RecordVersion {
     RecordVersion(
         [e_tag, generation]
@@ -260,6 +284,7 @@ fn version(e_tag: Option<String>, generation: Option<String>) -> RecordVersion {
     )
 }
 
+/// Unpacks a record version into the precondition of a write or a deletion.
 fn condition(version: &RecordVersion) -> UpdateVersion {
     let mut parts = version.0.lines().map(str::to_owned);
     UpdateVersion {

@@ -1,14 +1,17 @@
-//! The backend `etcd`: records in etcd 3.4 or newer.
+//! The `etcd` backend, which stores records in etcd 3.4 or newer.
 //!
-//! * **One key a record** ([`name`]). Its version is the revision that last wrote it, and the
-//!   [`Session`] that read it: a restored cluster uses revisions again.
-//! * **One transaction a write.** It also compares the scope's own key ([`base`]), which changes before unused records are deleted.
-//! * **A restored cluster** grants nothing for the longest ttl ([`trust`], [`base`]).
-//! * **Tokens** are not below the server's wall clock.
+//! * **Each record is one etcd key** ([`keys`]). Its version combines the revision that last wrote
+//!   the key with the [`EtcdSession`] that read it, because a restored cluster reuses revisions.
+//! * **Each write is one transaction.** The transaction also compares the scope's base key
+//!   ([`scope_state`]), which changes before unused records are deleted.
+//! * **A restore starts a recovery pause**, in which nothing is granted for the policy's maximum
+//!   ttl ([`restore`], [`scope_state`]).
+//! * **Fencing tokens** are never lower than the server's wall clock.
 //!
-//! # What it must not do
-//! Use a lease for a lock: a stuck leader of some versions ends them early. Write on a state that another cluster answered. Connect
-//! before it is asked for something.
+//! # What this backend must not do
+//! * Attach a lock to an etcd lease. In some versions of etcd, a stuck leader expires leases early.
+//! * Base a write on state that was read from a different cluster.
+//! * Connect before its first call.
 
 use std::{
     sync::{
@@ -34,8 +37,9 @@ pub use config::EtcdConfig;
 use connection::{Cluster, Connections, Link};
 use dial::Endpoint;
 use proto::{
-    Compare, DeleteRequest, Done, Header, KeyValue, LeaseGrantRequest, LeaseResponse, Op,
-    PutRequest, RangeRequest, RangeResponse, Relation, RequestOp, Target, TxnRequest, TxnResponse,
+    Compare, CompareResult, CompareTarget, DeleteRequest, Header, KeyValue, LeaseGrantRequest,
+    LeaseResponse, Op, OpResponse, PutRequest, RangeRequest, RangeResponse, RequestOp, TxnRequest,
+    TxnResponse,
 };
 use reads::Reads;
 use session::Session;
@@ -54,41 +58,44 @@ mod session;
 mod trust;
 mod watch;
 
-/// How often the scope's own keys are read and written on a new connection, while others write them.
+/// The maximum number of attempts to initialize the scope's state on a new connection. An attempt
+/// fails if another sidecar writes the base key at the same time.
 const MAX_TRIES: u32 = 40;
-/// How many records a page of a list has.
+/// The maximum number of records in one page of a listing.
 const PAGE: i64 = 500;
-/// How many records one transaction deletes. etcd accepts 128 operations by default.
+/// The maximum number of records that one transaction deletes. By default, etcd accepts 128
+/// operations per transaction.
 const BATCH: usize = 100;
 
 const TXN: &str = "/etcdserverpb.KV/Txn";
 const RANGE: &str = "/etcdserverpb.KV/Range";
 
-/// A backend on one etcd cluster.
+/// A backend that stores its locks in one etcd cluster.
 pub type Etcd = CasBackend<EtcdStore>;
 
-/// The records of one scope in an etcd cluster.
+/// Stores the records of one scope in an etcd cluster.
 pub struct EtcdStore {
     config: EtcdConfig,
     connections: Connections,
     reads: Reads,
     trust: Trust,
-    /// The longest ttl of the policy, in milliseconds.
+    /// The policy's maximum ttl, in milliseconds.
     max_ttl: AtomicU32,
-    /// The scope's own keys, as they were last seen.
+    /// The scope's state as it was last read.
     base: Mutex<Base>,
-    /// The connection that they were read on, and the number of its session.
+    /// The connection on which the current session was initialized, and that session's number.
     greeted: tokio::sync::Mutex<(Weak<Link>, u64)>,
 }
 
 impl Etcd {
-    /// A backend that connects at its first call.
+    /// Creates the backend. It does not connect until its first call.
     ///
     /// # Errors
-    /// The endpoint that is no URL with `http://` or `https://`.
+    /// Returns the first endpoint that is not an `http://` or `https://` URL.
     pub fn open(config: EtcdConfig) -> Result<Self, String> {
         let endpoints = Endpoint::parse_all(&config.endpoints)?;
         let clock = config.clock.clone();
+
         let store = EtcdStore {
             connections: Connections::to(
                 Cluster {
@@ -105,81 +112,95 @@ impl Etcd {
             greeted: tokio::sync::Mutex::default(),
             config,
         };
+
         Ok(Self::new(store, clock))
     }
 }
 
 impl EtcdStore {
-    /// The current session. A new connection is used after the scope's own keys were read on it,
-    /// because the server may have been restored meanwhile. A member that does not answer that is
-    /// left for the next one.
+    /// Returns the current session, or starts a new one.
+    ///
+    /// A new connection is not used until the scope's state has been read on it, because the
+    /// cluster may have been restored in the meantime. If a member fails to serve that read, its
+    /// connection is discarded and the next member is tried.
     async fn session(&self) -> Result<Session, BackendError> {
-        let mut last = None;
+        let mut last_failure = None;
         for _ in 0..=self.config.endpoints.len() {
-            let link = self.connections.connection().await?;
-            let (greeted, number) = &mut *self.greeted.lock().await;
-            if std::ptr::eq(greeted.as_ptr(), Arc::as_ptr(&link)) && !self.trust.has_news() {
-                return Ok(Session::new(link, *number));
+            let connection = self.connections.connection().await?;
+            let (session_connection, session_number) = &mut *self.greeted.lock().await;
+            if std::ptr::eq(session_connection.as_ptr(), Arc::as_ptr(&connection))
+                && !self.trust.has_news()
+            {
+                return Ok(Session::new(connection, *session_number));
             }
-            if !link.is_in_use() {
+            if !connection.is_in_use() {
                 continue;
             }
-            let answer = timeout(self.connections.step(), self.greet(&link)).await;
-            let error = match answer.unwrap_or_else(|_| Err(errors::silent(&link.name()))) {
+
+            let result = timeout(self.connections.step(), self.greet(&connection)).await;
+            let error = match result.unwrap_or_else(|_| Err(errors::silent(&connection.name()))) {
                 Ok(()) => {
-                    *greeted = Arc::downgrade(&link);
-                    *number += 1;
-                    return Ok(Session::new(link, *number));
+                    *session_connection = Arc::downgrade(&connection);
+                    *session_number += 1;
+                    return Ok(Session::new(connection, *session_number));
                 }
                 Err(error) => error,
             };
+
+            // Another member is worth trying only if this one is unreachable or unavailable.
             if !matches!(
                 error.category(),
                 ErrorCategory::Connection | ErrorCategory::Timeout | ErrorCategory::Unavailable
             ) {
                 return Err(error);
             }
-            link.discard();
-            last = Some((link, error));
+            connection.discard();
+            last_failure = Some((connection, error));
         }
-        let Some((link, error)) = last else {
+
+        let Some((connection, error)) = last_failure else {
             return Err(errors::silent("all endpoints"));
         };
-        self.connections.failed(&link, &error);
+        self.connections.failed(&connection, &error);
         Err(error)
     }
 
-    /// Reads the scope's own keys, which needs a leader and the permission, and writes them if they are missing or if the
-    /// cluster was restored.
-    async fn greet(&self, link: &Arc<Link>) -> Result<(), BackendError> {
+    /// Reads the scope's state, which also proves that the member has a leader and that the user
+    /// has access. Writes the base key if it is missing, and starts a recovery pause if the cluster
+    /// was restored.
+    async fn greet(&self, connection: &Arc<Link>) -> Result<(), BackendError> {
         for _ in 0..MAX_TRIES {
-            let floor = self.trust.revision();
-            let (header, base) = self.read_base(link).await?;
-            let _ = self.trusted(Some(header), floor);
-            if base.is_of_another(header.cluster_id) {
+            let min_revision = self.trust.revision();
+            let (header, state) = self.read_base(connection).await?;
+            // A restore that this check detects is remembered, and is published below.
+            let _ = self.trusted(Some(header), min_revision);
+            if state.is_of_another(header.cluster_id) {
                 let until = self.config.clock.now().saturating_add(self.longest_ttl());
                 self.trust.close(until);
             }
+
             let is_restored = self.trust.has_news();
-            if base.is_of(header.cluster_id) && !is_restored {
+            if state.is_of(header.cluster_id) && !is_restored {
                 return Ok(());
             }
-            self.refuse_old_keys(link).await?;
-            let mut writes = vec![base.put(header.cluster_id, 0)];
+
+            self.refuse_old_keys(connection).await?;
+            let mut writes = vec![state.put(header.cluster_id, 0)];
             if is_restored {
                 let ttl = self.longest_ttl();
-                writes.push(base.put_quiet(ttl, self.lease(link, ttl).await?));
+                writes.push(state.put_quiet(ttl, self.lease(connection, ttl).await?));
             }
-            let compare = vec![at(base.key(), base.revision)];
-            let put = transaction(compare, writes, Vec::new());
-            match self.connections.call_on(link, TXN, put).await {
+            let compare = vec![at(state.key(), state.revision)];
+            let request = transaction(compare, writes, Vec::new());
+            match self.connections.call_on(connection, TXN, request).await {
                 Ok(TxnResponse { succeeded, .. }) if succeeded => self.trust.is_told(),
                 Ok(_) => {}
-                // Reads and the check need no space.
+                // Reads and the health check still work while etcd is out of space.
                 Err(error) if error.category() == ErrorCategory::Full => return Ok(()),
                 Err(error) => return Err(error),
             }
         }
+
         let message = "too many sidecars write the keys of the scope at once";
         Err(BackendError::new(
             ErrorCategory::Unavailable,
@@ -188,17 +209,19 @@ impl EtcdStore {
         ))
     }
 
-    /// An error if the scope has keys from before the lock record. Their holders would not be excluded.
-    async fn refuse_old_keys(&self, link: &Link) -> Result<(), BackendError> {
+    /// Fails if the scope has locks in the legacy key format, because lock records would not
+    /// exclude their holders.
+    async fn refuse_old_keys(&self, connection: &Link) -> Result<(), BackendError> {
         let prefix = format!("pawl/{}|", self.config.scope);
-        let read = RangeRequest {
+        let request = RangeRequest {
             limit: 1,
             ..RangeRequest::of(name::range(prefix.clone()))
         };
-        let found: RangeResponse = self.connections.call_on(link, RANGE, read).await?;
-        if found.kvs.is_empty() {
+        let response: RangeResponse = self.connections.call_on(connection, RANGE, request).await?;
+        if response.kvs.is_empty() {
             return Ok(());
         }
+
         let message = format!(
             "etcd has locks of this policy in an earlier format; stop the sidecars that use them, then remove them: etcdctl del --prefix '{prefix}'"
         );
@@ -206,68 +229,81 @@ impl EtcdStore {
             .with_reason("VersionUnsupported"))
     }
 
-    /// A lease that ends `ttl` after the server received the request.
-    async fn lease(&self, link: &Arc<Link>, ttl: Duration) -> Result<i64, BackendError> {
+    /// Creates an etcd lease that lasts at least `ttl` from when the server receives the request,
+    /// and returns its id.
+    async fn lease(&self, connection: &Arc<Link>, ttl: Duration) -> Result<i64, BackendError> {
         let request = LeaseGrantRequest {
             ttl: i64::try_from(ttl.as_secs() + 1).unwrap_or(i64::MAX),
         };
         let method = "/etcdserverpb.Lease/LeaseGrant";
-        let answer: LeaseResponse = self.connections.call_on(link, method, request).await?;
-        Ok(answer.id)
+        let response: LeaseResponse = self
+            .connections
+            .call_on(connection, method, request)
+            .await?;
+        Ok(response.id)
     }
 
-    async fn read_base(&self, link: &Arc<Link>) -> Result<(Header, Base), BackendError> {
-        let read = self.base.lock().read();
-        let answer: RangeResponse = self.connections.call_on(link, RANGE, read).await?;
+    /// Reads the scope's state from the cluster, and updates the cached copy.
+    async fn read_base(&self, connection: &Arc<Link>) -> Result<(Header, Base), BackendError> {
+        let request = self.base.lock().read();
+        let response: RangeResponse = self.connections.call_on(connection, RANGE, request).await?;
         Ok((
-            answer.header.unwrap_or_default(),
-            self.note_base(answer.kvs)?,
+            response.header.unwrap_or_default(),
+            self.note_base(response.kvs)?,
         ))
     }
 
+    /// Replaces the cached state of the scope with the one in `kvs`, and returns it.
     fn note_base(&self, kvs: Vec<KeyValue>) -> Result<Base, BackendError> {
-        let mut base = self.base.lock();
-        *base = base
+        let mut state = self.base.lock();
+        *state = state
             .of(kvs)
-            .map_err(|why| unreadable(self, &RecordName::Floor, &why.into()))?;
-        Ok(base.clone())
+            .map_err(|error| unreadable(self, &RecordName::Floor, &error.into()))?;
+        Ok(state.clone())
     }
 
     fn longest_ttl(&self) -> Duration {
         Duration::from_millis(self.max_ttl.load(Ordering::Relaxed).into())
     }
 
-    fn trusted(&self, header: Option<Header>, floor: i64) -> Result<i64, BackendError> {
+    /// Checks a response's header for signs of a restore, and returns its revision. See
+    /// [`RestoreDetector::check_response`].
+    fn trusted(&self, header: Option<Header>, min_revision: i64) -> Result<i64, BackendError> {
         let now = self.config.clock.now();
-        self.trust.check(header, floor, now, self.longest_ttl())
+        self.trust
+            .check(header, min_revision, now, self.longest_ttl())
     }
 
+    /// Runs a transaction, and returns the cluster's revision after it along with the response.
     async fn transact(
         &self,
-        link: &Arc<Link>,
+        connection: &Arc<Link>,
         request: TxnRequest,
     ) -> Result<(i64, TxnResponse), BackendError> {
-        let floor = self.trust.revision();
-        let answer: TxnResponse = self.connections.call_on(link, TXN, request).await?;
-        Ok((self.trusted(answer.header, floor)?, answer))
+        let min_revision = self.trust.revision();
+        let response: TxnResponse = self.connections.call_on(connection, TXN, request).await?;
+        Ok((self.trusted(response.header, min_revision)?, response))
     }
 
-    /// Reads a range. Linearizable.
+    /// Performs a linearizable read of a range.
     async fn range(
         &self,
-        link: &Arc<Link>,
-        read: RangeRequest,
+        connection: &Arc<Link>,
+        request: RangeRequest,
     ) -> Result<RangeResponse, BackendError> {
-        let floor = self.trust.revision();
-        let (header, answer) = self.reads.read(&self.connections, link, read).await?;
-        self.trusted(header, floor)?;
-        Ok(answer)
+        let min_revision = self.trust.revision();
+        let (header, response) = self
+            .reads
+            .read(&self.connections, connection, request)
+            .await?;
+        self.trusted(header, min_revision)?;
+        Ok(response)
     }
 
-    /// An error while the cluster may lack holds that were granted before it was restored.
-    fn may_grant(&self, base: &Base) -> Result<(), BackendError> {
+    /// Fails during a recovery pause, because holders that the restore forgot may still be active.
+    fn may_grant(&self, state: &Base) -> Result<(), BackendError> {
         self.trust.may_grant(self.config.clock.now())?;
-        if base.is_quiet() {
+        if state.is_quiet() {
             return Err(trust::restored(self.longest_ttl()));
         }
         Ok(())
@@ -290,55 +326,70 @@ impl Store for EtcdStore {
     async fn read(&self, name: &RecordName) -> Result<Option<StoredRecord>, BackendError> {
         let session = self.session().await?;
         let key = name::stored(&self.config.scope, name);
-        let answer = self
+
+        let result = self
             .range(&session.link, RangeRequest::of((key, Vec::new())))
             .await;
-        let answer = answer.map_err(|error| error.with_outcome(CallOutcome::NotApplied))?;
-        Ok(answer.kvs.into_iter().next().map(|kv| session.stored(kv)))
+        let response = result.map_err(|error| error.with_outcome(CallOutcome::NotApplied))?;
+
+        Ok(response.kvs.into_iter().next().map(|kv| session.stored(kv)))
     }
 
-    async fn write(&self, put: ConditionalWrite<'_>) -> Result<WriteResult, BackendError> {
+    async fn write(&self, write: ConditionalWrite<'_>) -> Result<WriteResult, BackendError> {
         let session = self.session().await?;
-        let mut base = self.base.lock().clone();
-        if put.is_grant {
-            if base.is_quiet() {
-                // It may be over.
-                (_, base) = self.read_base(&session.link).await?;
+        let mut state = self.base.lock().clone();
+
+        if write.is_grant {
+            if state.is_quiet() {
+                // The recovery pause may have ended since the state was cached.
+                (_, state) = self.read_base(&session.link).await?;
             }
-            self.may_grant(&base)?;
+            self.may_grant(&state)?;
         }
-        if base.floor() != put.floor {
+
+        if state.floor() != write.floor {
             return Ok(WriteResult::Changed);
         }
-        let expected = put
+
+        // A key that does not exist has revision 0.
+        let expected_revision = write
             .version
             .map_or(Some(0), |version| session.revision(version));
-        let Some(expected) = expected else {
+        let Some(expected_revision) = expected_revision else {
             return Ok(WriteResult::Changed);
         };
 
-        let key = name::stored(&self.config.scope, put.name);
-        let mut compare = vec![at(key.clone(), expected), at(base.key(), base.revision)];
-        if put.is_grant {
-            let (key, range_end) = base.quiet_range();
+        let key = name::stored(&self.config.scope, write.name);
+        let mut compare = vec![
+            at(key.clone(), expected_revision),
+            at(state.key(), state.revision),
+        ];
+        if write.is_grant {
+            // No marker of a recovery pause may exist.
+            let (key, range_end) = state.quiet_range();
             compare.push(written_at(key, range_end, 0));
         }
-        let write = Op::Put(PutRequest {
+
+        let put = Op::Put(PutRequest {
             key: key.clone(),
-            value: put.value,
+            value: write.value,
             lease: 0,
         });
-        let current = RangeRequest::of((key.clone(), Vec::new()));
-        let reads = vec![Op::Range(current), Op::Range(base.read())];
-        let request = transaction(compare, vec![write], reads);
-        let (revision, mut answer) = self.transact(&session.link, request).await?;
-        if answer.succeeded {
+        let read_record = RangeRequest::of((key.clone(), Vec::new()));
+        let on_conflict = vec![Op::Range(read_record), Op::Range(state.read())];
+        let request = transaction(compare, vec![put], on_conflict);
+
+        let (revision, mut response) = self.transact(&session.link, request).await?;
+        if response.succeeded {
             return Ok(WriteResult::Done(session.version(revision)));
         }
-        if let Some(base) = read_by(answer.responses.pop()) {
-            self.note_base(base)?;
+
+        // A comparison failed. The last response has the scope's state, and the one before it has
+        // the record.
+        if let Some(kvs) = read_by(response.responses.pop()) {
+            self.note_base(kvs)?;
         }
-        Ok(match read_by(answer.responses.pop()) {
+        Ok(match read_by(response.responses.pop()) {
             Some(kvs) => WriteResult::Found(kvs.into_iter().next().map(|kv| session.stored(kv))),
             None => WriteResult::Changed,
         })
@@ -360,13 +411,16 @@ impl Store for EtcdStore {
     async fn list(&self, from: Option<String>) -> Result<RecordPage, BackendError> {
         let after = from.and_then(|from| name::parse(&self.config.scope, from.as_bytes()));
         let session = self.session().await?;
+
+        // A page comes from the first range that still has records.
         for range in name::ranges_after(&self.config.scope, after.as_ref()) {
-            let read = RangeRequest {
+            let request = RangeRequest {
                 limit: PAGE,
                 ..RangeRequest::of(range)
             };
-            let answer = self.range(&session.link, read).await?;
-            let records = answer.kvs.into_iter().filter_map(|kv| {
+            let response = self.range(&session.link, request).await?;
+
+            let records = response.kvs.into_iter().filter_map(|kv| {
                 let name = name::parse(&self.config.scope, &kv.key)?;
                 Some((name, session.stored(kv)))
             });
@@ -376,6 +430,7 @@ impl Store for EtcdStore {
                 return Ok(RecordPage { records, next });
             }
         }
+
         Ok(RecordPage::default())
     }
 
@@ -385,18 +440,21 @@ impl Store for EtcdStore {
         floor: u64,
     ) -> Result<(), BackendError> {
         let session = self.session().await?;
-        let (header, base) = self.read_base(&session.link).await?;
-        if floor > base.floor() {
-            let compare = vec![at(base.key(), base.revision)];
-            let raise = transaction(
+        let (header, state) = self.read_base(&session.link).await?;
+
+        if floor > state.floor() {
+            let compare = vec![at(state.key(), state.revision)];
+            let raise_floor = transaction(
                 compare,
-                vec![base.put(header.cluster_id, floor)],
+                vec![state.put(header.cluster_id, floor)],
                 Vec::new(),
             );
-            if !self.transact(&session.link, raise).await?.1.succeeded {
+            if !self.transact(&session.link, raise_floor).await?.1.succeeded {
+                // Another sidecar changed the base key first, so the floor was not raised.
                 return Ok(());
             }
         }
+
         for batch in records.chunks(BATCH) {
             let keys = batch.iter().filter_map(|(name, version)| {
                 let key = name::stored(&self.config.scope, name);
@@ -427,16 +485,18 @@ impl Store for EtcdStore {
     }
 }
 
-/// Writes if all conditions hold, and otherwise makes the others.
-fn transaction(compare: Vec<Compare>, writes: Vec<Op>, others: Vec<Op>) -> TxnRequest {
-    let steps = |ops: Vec<Op>| {
-        let steps = ops.into_iter().map(|op| RequestOp { request: Some(op) });
-        steps.collect()
+/// Builds a transaction that runs `on_success` if all comparisons hold, and `on_failure` otherwise.
+fn transaction(compare: Vec<Compare>, on_success: Vec<Op>, on_failure: Vec<Op>) -> TxnRequest {
+    let wrap = |ops: Vec<Op>| {
+        ops.into_iter()
+            .map(|op| RequestOp { request: Some(op) })
+            .collect()
     };
+
     TxnRequest {
         compare,
-        success: steps(writes),
-        failure: steps(others),
+        success: wrap(on_success),
+        failure: wrap(on_failure),
     }
 }
 
@@ -445,26 +505,28 @@ fn deletion(key: Vec<u8>) -> Op {
     Op::Delete(DeleteRequest { key, range_end })
 }
 
-/// The key was last written by this revision; 0 if it does not exist.
+/// Builds the condition that `key` was last written at `revision`. Revision 0 means that the key
+/// does not exist.
 fn at(key: Vec<u8>, revision: i64) -> Compare {
     written_at(key, Vec::new(), revision)
 }
 
-/// The same for each key of a range.
+/// Builds the condition that every key in a range was last written at `revision`.
 fn written_at(key: Vec<u8>, range_end: Vec<u8>, revision: i64) -> Compare {
     Compare {
-        relation: Relation::Equal as i32,
-        target: Target::Mod as i32,
+        relation: CompareResult::Equal as i32,
+        target: CompareTarget::Mod as i32,
         key,
         operand: Some(proto::Operand::ModRevision(revision)),
         range_end,
     }
 }
 
-/// The keys that a step of a transaction read.
-fn read_by(step: Option<proto::ResponseOp>) -> Option<Vec<KeyValue>> {
-    match step?.response? {
-        Done::Range(range) => Some(range.kvs),
-        Done::Put(_) | Done::Delete(_) => None,
+/// Returns the key-value pairs that an operation of a transaction read, or `None` if it was not a
+/// read.
+fn read_by(op: Option<proto::ResponseOp>) -> Option<Vec<KeyValue>> {
+    match op?.response? {
+        OpResponse::Range(range) => Some(range.kvs),
+        OpResponse::Put(_) | OpResponse::Delete(_) => None,
     }
 }

@@ -1,9 +1,12 @@
-//! The backend `kubernetes`: records in the Leases (`coordination.k8s.io/v1`) of the policy's namespace, without any other server.
+//! The `kubernetes` backend, which stores records in Lease objects (`coordination.k8s.io/v1`) in
+//! the policy's namespace, and so needs no other server.
 //!
-//! * **One Lease a record** ([`lease`]). Each write carries the `uid` and the `resourceVersion` that were read.
-//! * **No Lease is shared with another program.** Its `renewTime` does not change while a heartbeat extends the hold, so client-go's leader
-//!   election would take it.
-//! * **The API server serves the whole cluster**, so attempts have a [`budget`].
+//! * **Each record is one Lease** ([`lease`]). Every write is conditional on the `uid` and the
+//!   `resourceVersion` that were read.
+//! * **Leases cannot be shared with other programs.** A Lease's `renewTime` does not change while a
+//!   heartbeat extends the hold, so client-go's leader election would consider it expired and take
+//!   it over.
+//! * **Attempts are rate-limited** ([`budget`]), because the API server serves the whole cluster.
 
 use std::{sync::Arc, time::Duration};
 
@@ -32,10 +35,10 @@ mod lease;
 mod server;
 mod watch;
 
-/// A backend on the Leases of one namespace.
+/// A backend that stores its locks in the Leases of one namespace.
 pub type Kubernetes = CasBackend<KubernetesStore>;
 
-/// The records of one scope in a namespace.
+/// Stores the records of one scope as Leases in a namespace.
 pub struct KubernetesStore {
     config: KubernetesConfig,
     leases: Leases,
@@ -46,7 +49,7 @@ pub struct KubernetesStore {
 }
 
 impl Kubernetes {
-    /// A backend that connects at its first call.
+    /// Creates the backend. It does not connect until its first call.
     pub fn open(config: KubernetesConfig) -> Self {
         let clock = config.clock.clone();
         let store = KubernetesStore {
@@ -62,6 +65,7 @@ impl Kubernetes {
 }
 
 impl KubernetesStore {
+    /// Returns the path of a record's Lease, relative to the namespace's Lease collection.
     fn path(&self, name: &RecordName) -> String {
         format!("/{}", self.leases.name(name))
     }
@@ -88,12 +92,13 @@ impl Store for KubernetesStore {
         Ok(lease.map(lease::stored))
     }
 
-    async fn write(&self, put: ConditionalWrite<'_>) -> Result<WriteResult, BackendError> {
-        let (operation, path) = match put.version {
+    async fn write(&self, write: ConditionalWrite<'_>) -> Result<WriteResult, BackendError> {
+        let (operation, path) = match write.version {
             None => (Operation::Create, String::new()),
-            Some(_) => (Operation::Update, self.path(put.name)),
+            Some(_) => (Operation::Update, self.path(write.name)),
         };
-        let object = self.leases.object(&put, self.wall_clock_ms());
+        let object = self.leases.object(&write, self.wall_clock_ms());
+
         let written = self.send(operation, &path, Some(object)).await?;
         Ok(written.map_or(WriteResult::Changed, |lease| {
             WriteResult::Done(lease::stored(lease).version)

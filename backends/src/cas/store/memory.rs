@@ -1,11 +1,13 @@
-//! The backend `memory`: records in the process, for development, tests, and pods that need locks only among their own
-//! processes.
+//! The `memory` backend, which keeps its records in this process. It is meant for development, for
+//! tests, and for pods that need locks only among their own processes.
 //!
-//! * **Exclusion** is limited to one process: class `Local`.
-//! * **Tokens** are never below the milliseconds since 1970, as the boot clock has counted them since the store was created. So they
-//!   increase across a restart of the process, unless the wall clock was set back in between.
-//! * **Bounds:** the record of a free key without a mark is deleted at once. The policy limits the others, and [`MAX_FENCES`] the fenced keys: a new
-//!   one is refused above it, because dropping an old one would let a stale token pass.
+//! * **Exclusion** is limited to one sidecar process (safety class *Local*).
+//! * **Tokens** are at least the current time in milliseconds since 1970: the wall clock when the
+//!   backend was created, plus the boot time that has elapsed since. So they keep increasing across
+//!   restarts, unless the wall clock was set back in between.
+//! * **Bounds:** the record of a free key without a mark is deleted immediately, and the policy
+//!   limits the number of other lock records. [`MAX_FENCES`] limits the fenced keys. Beyond it new
+//!   fences are refused, because evicting an old one would let a stale token pass.
 
 use std::{
     collections::{BTreeMap, HashMap},
@@ -29,11 +31,11 @@ use crate::{
     cas::{CasBackend, store::Watcher},
 };
 
-/// The most fenced keys in one scope.
+/// The maximum number of fenced keys in one scope.
 const MAX_FENCES: usize = 100_000;
-/// How many changes are kept for a backend that has not taken them.
+/// How many change notifications are buffered for a backend that lags behind.
 const BACKLOG: usize = 1_000;
-/// How many records a page of a list has.
+/// The number of records per page of a listing.
 const PAGE: usize = 1_000;
 
 /// The state that all `memory` backends of a process share.
@@ -42,17 +44,19 @@ pub struct MemoryStore {
     scopes: Mutex<HashMap<Scope, Arc<Records>>>,
 }
 
-/// One sidecar's access to a [`MemoryStore`], for one scope.
+/// A backend for one scope of a [`MemoryStore`].
 pub type Memory = CasBackend<Local>;
 
-/// The records of a scope.
+/// The [`Store`] for one scope of a [`MemoryStore`].
 pub struct Local {
     clock: Clock,
-    /// Milliseconds since 1970 when the store was created, and that instant.
-    epoch: (i64, Instant),
+    /// The wall clock at `created_at`, in milliseconds since 1970.
+    created_wall_ms: i64,
+    created_at: Instant,
     records: Arc<Records>,
 }
 
+/// The records of one scope, which all its backends share.
 struct Records {
     state: Mutex<Contents>,
     changes: broadcast::Sender<RecordName>,
@@ -63,7 +67,7 @@ struct Contents {
     records: BTreeMap<RecordName, Record>,
     versions: u64,
     fences: usize,
-    /// The highest token of deleted records.
+    /// The highest token of all deleted records.
     floor: u64,
 }
 
@@ -74,7 +78,7 @@ struct Record {
 }
 
 impl MemoryStore {
-    /// An empty store.
+    /// Creates an empty store.
     pub fn new(clock: Clock) -> Self {
         Self {
             clock,
@@ -82,8 +86,13 @@ impl MemoryStore {
         }
     }
 
-    /// A backend on this store. All backends of one scope share its keys.
+    /// Creates a backend on this store. All backends with the same scope share their keys.
     pub fn connect(&self, scope: &Scope) -> Memory {
+        Memory::new(self.scoped(scope), self.clock.clone())
+    }
+
+    /// Returns the raw records of one scope as a [`Store`], without the lock algorithm on top.
+    pub fn scoped(&self, scope: &Scope) -> Local {
         let mut scopes = self.scopes.lock();
         let records = scopes.entry(scope.clone()).or_insert_with(|| {
             Arc::new(Records {
@@ -91,12 +100,13 @@ impl MemoryStore {
                 changes: broadcast::channel(BACKLOG).0,
             })
         });
-        let store = Local {
+
+        Local {
             clock: self.clock.clone(),
-            epoch: (self.clock.wall().unix_millis(), self.clock.now()),
+            created_wall_ms: self.clock.wall().unix_millis(),
+            created_at: self.clock.now(),
             records: Arc::clone(records),
-        };
-        Memory::new(store, self.clock.clone())
+        }
     }
 }
 
@@ -135,11 +145,14 @@ impl Store for Local {
     async fn write(&self, put: ConditionalWrite<'_>) -> Result<WriteResult, BackendError> {
         let now = self.clock.now();
         let mut state = self.records.state.lock();
+
         let current = state.get(put.name, now);
+        // The floor matters only to a write that creates the record.
         let has_floor = put.version.is_some() || put.floor == state.floor;
         if current.as_ref().map(|stored| &stored.version) != put.version || !has_floor {
             return Ok(WriteResult::Found(current));
         }
+
         let is_new_fence = current.is_none() && matches!(put.name, RecordName::Fence(_));
         if is_new_fence && state.fences == MAX_FENCES {
             let message = "the memory backend cannot fence any more keys";
@@ -149,9 +162,12 @@ impl Store for Local {
                 message,
             ));
         }
+
         state.fences += usize::from(is_new_fence);
         state.versions += 1;
         let version = state.versions;
+
+        // Delete the record of a free, unmarked key right away instead of storing it.
         let free = put.lock.filter(|lock| lock.claims.is_empty());
         if let Some(unused) = free.filter(|lock| !lock.is_marked(self.wall_clock_ms())) {
             state.floor = state.floor.max(unused.token);
@@ -165,7 +181,8 @@ impl Store for Local {
             state.records.insert(put.name.clone(), record);
         }
         drop(state);
-        // The only receiver may be this backend itself.
+
+        // Skip the notification if there is only one receiver, which is this backend itself.
         if self.records.changes.receiver_count() > 1 {
             let _ = self.records.changes.send(put.name.clone());
         }
@@ -177,9 +194,13 @@ impl Store for Local {
     }
 
     fn wall_clock_ms(&self) -> i64 {
-        let (wall, at) = self.epoch;
-        let passed = self.clock.now().saturating_since(at).as_millis();
-        wall.saturating_add(i64::try_from(passed).unwrap_or(i64::MAX))
+        let elapsed_ms = self
+            .clock
+            .now()
+            .saturating_since(self.created_at)
+            .as_millis();
+        self.created_wall_ms
+            .saturating_add(i64::try_from(elapsed_ms).unwrap_or(i64::MAX))
     }
 
     async fn watch(&self, watcher: &impl Watcher) {
@@ -200,6 +221,7 @@ impl Store for Local {
     async fn list(&self, from: Option<String>) -> Result<RecordPage, BackendError> {
         let now = self.clock.now();
         let state = self.records.state.lock();
+
         let first = from.and_then(|from| from.parse().ok()).unwrap_or(0);
         let names = state.records.keys().skip(first).take(PAGE);
         let records = names.filter_map(|name| Some((name.clone(), state.get(name, now)?)));
@@ -217,6 +239,7 @@ impl Store for Local {
         let now = self.clock.now();
         let mut state = self.records.state.lock();
         state.floor = state.floor.max(floor);
+
         for (name, version) in records {
             let stored = state.get(&name, now);
             if stored.is_some_and(|stored| stored.version == version) {

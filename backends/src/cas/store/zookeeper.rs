@@ -1,9 +1,12 @@
-//! The backend `zookeeper`: records in ZooKeeper 3.5 or newer.
+//! The `zookeeper` backend, which stores records in ZooKeeper 3.5 or newer.
 //!
-//! * **One persistent node a record**, `<chroot>/<scope>/<shard>/<name>`. No node is ephemeral, so the end of a session frees nothing.
-//! * **One transaction a write.** It also checks the scope's own node ([`session`]).
-//! * **A read follows a `sync`**, because a server that is cut off from its ensemble answers plain reads. A leader that was just
-//!   replaced may answer both. Such an old record delays a grant and never makes one, because each grant is a write.
+//! * **Each record is one persistent node**, `<chroot>/<scope>/<shard>/<name>`. No node is
+//!   ephemeral, so an expired session releases no lock.
+//! * **Each write is one transaction**, which also checks the version of the scope's node
+//!   ([`session`]).
+//! * **Each read is preceded by a `sync`**, because a server that is partitioned from its ensemble
+//!   still serves plain reads. A leader that has just been replaced may still serve both. The stale
+//!   record that it returns can delay a grant but never cause one, because every grant is a write.
 
 use std::{collections::HashMap, sync::Arc, time::Duration};
 
@@ -42,47 +45,49 @@ mod errors;
 mod session;
 mod wire;
 
-/// How many records are read or deleted at once in the background.
+/// The maximum number of records that background work reads or deletes at once.
 const BATCH: usize = 100;
 
-/// The configuration of a [`Zookeeper`].
+/// The configuration of a [`Zookeeper`] backend.
 #[derive(Clone)]
 pub struct ZookeeperConfig {
-    /// The servers of one ensemble, `host:port` each.
+    /// The servers of one ensemble, each as `host:port`.
     pub servers: Vec<String>,
-    /// The path below which all nodes are created.
+    /// The path under which all nodes are created.
     pub chroot: String,
-    /// The login for the scheme `digest`, read before each connection.
+    /// The credentials for the `digest` scheme, which are read again for each connection.
     pub login: ValueSource<Option<Login>>,
-    /// TLS to the servers, read before each connection; `None` for plain text.
+    /// The TLS settings, which are read again for each connection. `None` disables TLS.
     pub tls: Option<ValueSource<Arc<rustls::ClientConfig>>>,
-    /// The version of the policy's secret files. While the login or a certificate is refused, another version causes the next attempt
-    /// at once.
+    /// Returns the version of the policy's secret files. While the server rejects the credentials
+    /// or a certificate, a new version triggers an immediate reconnect.
     pub files: FilesVersion,
-    /// Separates the keys of this policy from those of others.
+    /// The scope that separates the keys of this policy from those of others.
     pub scope: Scope,
-    /// How long the records of unused keys stay at least.
+    /// The minimum time for which the record of an unused key is kept.
     pub unused_after: Duration,
-    /// The clock.
+    /// The local clock. Its wall time is corrected to match the ZooKeeper leader's.
     pub clock: Clock,
 }
 
-/// A backend on one ensemble.
+/// A backend that stores its locks in one ZooKeeper ensemble.
 pub type Zookeeper = CasBackend<ZookeeperStore>;
 
-/// The records of one scope in an ensemble.
+/// Stores the records of one scope in a ZooKeeper ensemble.
 pub struct ZookeeperStore {
     link: ConnectionManager<Ensemble>,
-    /// The records that are watched on the connection in use, by their paths.
+    /// The records that are watched on the current connection, by path.
     watched: Mutex<HashMap<String, RecordName>>,
 }
 
 impl Zookeeper {
-    /// A backend that connects at its first call.
-    pub fn open(config: ZookeeperConfig) -> Self {
-        let mut config = config;
-        // Each server accepts a limited number of clients.
+    /// Creates the backend. It does not connect until its first call.
+    pub fn open(mut config: ZookeeperConfig) -> Self {
+        // Spread the sidecars over the servers, because each server accepts only a limited number
+        // of clients.
         rand::seq::SliceRandom::shuffle(&mut config.servers[..], &mut rand::rng());
+
+        // Percent-encode the scope, so that it forms a single path segment.
         let scope = config
             .scope
             .as_str()
@@ -90,15 +95,19 @@ impl Zookeeper {
             .replace('=', "%3D")
             .replace(':', "%3A")
             .replace('@', "%40");
-        let (root, clock) = (format!("{}/{scope}", config.chroot), config.clock.clone());
-        let ensemble = Ensemble {
+        let scope_path = format!("{}/{scope}", config.chroot);
+        let clock = config.clock.clone();
+
+        let dialer = Ensemble {
             config,
-            root,
+            root: scope_path,
             server_clock: ServerClock::new(clock.clone()),
         };
-        let link = ConnectionManager::to(ensemble, Arc::default());
-        let watched = Mutex::default();
-        Self::new(ZookeeperStore { link, watched }, clock)
+        let store = ZookeeperStore {
+            link: ConnectionManager::to(dialer, Arc::default()),
+            watched: Mutex::default(),
+        };
+        Self::new(store, clock)
     }
 }
 
@@ -107,62 +116,81 @@ impl ZookeeperStore {
         self.link.dial().root.clone()
     }
 
+    /// Returns the path of a record's node. The shard is the last character of the record's short
+    /// name if that is a hex digit, and `0` otherwise.
     fn path(&self, name: &RecordName) -> String {
-        let Ensemble { config, root, .. } = self.link.dial();
-        let short = name.short(&config.scope);
-        let shard = short.chars().last().filter(char::is_ascii_hexdigit);
-        format!("{root}/{}/{short}", shard.unwrap_or('0'))
+        let Ensemble {
+            config,
+            root: scope_path,
+            ..
+        } = self.link.dial();
+        let short_name = name.short(&config.scope);
+        let shard = short_name.chars().last().filter(char::is_ascii_hexdigit);
+        format!("{scope_path}/{}/{short_name}", shard.unwrap_or('0'))
     }
 
+    /// Sends `ops` and waits for their replies. Fails if the connection breaks or stops responding.
     async fn call(
         &self,
-        link: &OpenConnection<Session>,
+        session: &OpenConnection<Session>,
         ops: Vec<Op>,
     ) -> Result<Replies, BackendError> {
-        let answer = self.link.answered(link, link.connection.call(ops)).await;
-        answer.unwrap_or_else(|| Err(errors::broken(&link.connection.server)))
+        let result = self
+            .link
+            .answered(session, session.connection.call(ops))
+            .await;
+        result.unwrap_or_else(|| Err(errors::broken(&session.connection.server)))
     }
 
-    /// Reads a record after another operation on its path.
+    /// Reads a record, preceded in the same call by `first_op` on its path.
     async fn read_after(
         &self,
-        link: &OpenConnection<Session>,
-        first: fn(String) -> Op,
+        session: &OpenConnection<Session>,
+        first_op: fn(String) -> Op,
         name: &RecordName,
     ) -> Result<Option<StoredRecord>, BackendError> {
-        let (root, path) = (link.root(), self.path(name));
-        let ops = vec![first(path.clone()), Op::GetData(path.clone())];
-        link.stored(root, &path, self.call(link, ops).await?.pop())
+        let scope_node = session.root();
+        let path = self.path(name);
+
+        let ops = vec![first_op(path.clone()), Op::GetData(path.clone())];
+        session.stored(scope_node, &path, self.call(session, ops).await?.pop())
     }
 
+    /// Updates the session's copy of the scope's node from `reply`, and discards the connection if
+    /// that fails.
     fn note_root(
         &self,
-        link: &OpenConnection<Session>,
+        session: &OpenConnection<Session>,
         reply: Option<Result<Reply, Code>>,
     ) -> Result<Root, BackendError> {
-        // The next connection creates the node anew, or logs in with a new password.
-        link.note_root(&self.root(), reply)
-            .inspect_err(|_| link.discard())
+        // A new connection recreates a missing node, and logs in with the current password.
+        session
+            .note_root(&self.root(), reply)
+            .inspect_err(|_| session.discard())
     }
 
-    /// Reports changes until the connection ends. A watch reports one change, so it is set again with each read.
+    /// Reports changes to `watcher` until the connection closes. A ZooKeeper watch fires only once,
+    /// so each read sets it again.
     async fn watch_once(
         &self,
         watcher: &impl Watcher,
         failures: &mut u32,
     ) -> Result<(), BackendError> {
-        let link = &*self.link.connection().await?;
-        let mut changes = link.connection.changes.lock().await;
+        let session = &*self.link.connection().await?;
+        let mut changes = session.connection.changes.lock().await;
         watcher.forget();
-        let (watched, mut reads) = (&self.watched, FuturesUnordered::new());
+
+        let watched = &self.watched;
+        let mut reads = FuturesUnordered::new();
         let read = |name: RecordName| async move {
-            let stored = self.read_after(link, Op::Watch, &name).await?;
+            let stored = self.read_after(session, Op::Watch, &name).await?;
             watcher.changed(&name, stored, self.wall_clock_ms());
             Ok::<_, BackendError>(())
         };
+
         loop {
             tokio::select! {
-                watch = watcher.next_watch(), if reads.len() < BATCH => match watch {
+                command = watcher.next_watch(), if reads.len() < BATCH => match command {
                     WatchCommand::Begin(name, _) => {
                         watched.lock().insert(self.path(&name), name.clone());
                         reads.push(read(name));
@@ -173,11 +201,11 @@ impl ZookeeperStore {
                     Some(path) => reads.extend(watched.lock().get(&path).cloned().map(read)),
                     None => return Ok(()),
                 },
-                Some(done) = reads.next() => {
-                    done?;
+                Some(result) = reads.next() => {
+                    result?;
                     *failures = 0;
                 }
-                () = link.discarded() => return Ok(()),
+                () = session.discarded() => return Ok(()),
             }
         }
     }
@@ -185,14 +213,16 @@ impl ZookeeperStore {
 
 impl Store for ZookeeperStore {
     const PROFILE: BackendProfile = BackendProfile::ZOOKEEPER;
-    // The server answers in order, so a beat waits for all calls that are under way.
+    // The server responds in order, so a heartbeat write waits for every call that is already in
+    // flight.
     const MAX_CALLS: usize = 512;
 
     fn note_ttl(&self, ttl: Duration) {
         self.link.note(ttl);
     }
 
-    // A server sends the notification of a change before the answer to any later write, such as a beat.
+    // A server sends a change notification before its response to any later write, such as a
+    // heartbeat write.
     fn misses_no_change(&self, name: &RecordName) -> bool {
         self.watched.lock().contains_key(&self.path(name))
     }
@@ -202,14 +232,20 @@ impl Store for ZookeeperStore {
     }
 
     async fn read(&self, name: &RecordName) -> Result<Option<StoredRecord>, BackendError> {
-        let link = self.link.connection().await?;
-        self.read_after(&link, Op::Sync, name).await
+        let session = self.link.connection().await?;
+        self.read_after(&session, Op::Sync, name).await
     }
 
-    async fn write(&self, put: ConditionalWrite<'_>) -> Result<WriteResult, BackendError> {
-        let link = self.link.connection().await?;
-        let (root, path, data) = (link.root(), self.path(put.name), put.value);
-        let (write, next) = match put.version.map(|version| link.node_version(root, version)) {
+    async fn write(&self, write: ConditionalWrite<'_>) -> Result<WriteResult, BackendError> {
+        let session = self.link.connection().await?;
+        let scope_node = session.root();
+        let path = self.path(write.name);
+        let data = write.value;
+
+        let node_version = write
+            .version
+            .map(|version| session.node_version(scope_node, version));
+        let (write_op, next_version) = match node_version {
             Some(Some(version)) => (
                 Op::SetData {
                     path: path.clone(),
@@ -218,7 +254,7 @@ impl Store for ZookeeperStore {
                 },
                 version.wrapping_add(1),
             ),
-            None if root.floor == put.floor => (
+            None if scope_node.floor == write.floor => (
                 Op::Create {
                     path: path.clone(),
                     data,
@@ -226,32 +262,40 @@ impl Store for ZookeeperStore {
                 },
                 0,
             ),
+            // The version is no longer valid, or the floor has risen.
             _ => return Ok(WriteResult::Changed),
         };
+
         let check = Op::Check {
             path: self.root(),
-            version: root.version,
+            version: scope_node.version,
         };
         let reads = || vec![Op::GetData(self.root()), Op::GetData(path.clone())];
-        let mut ops = vec![Op::Multi(vec![check, write])];
-        if put.version.is_none() {
-            // A record that is not known may exist.
+        let mut ops = vec![Op::Multi(vec![check, write_op])];
+        if write.version.is_none() {
+            // The record may exist although this process does not know of it, so read it in the
+            // same round trip.
             ops.extend(reads());
         }
-        let mut replies = self.call(&link, ops).await?;
+
+        let mut replies = self.call(&session, ops).await?;
         match replies.remove(0) {
-            Ok(_) => return Ok(WriteResult::Done(link.version(root, next))),
-            // A shard was deleted, which the next connection creates.
-            Err(Code::NO_NODE) if put.version.is_none() => link.discard(),
+            Ok(_) => return Ok(WriteResult::Done(session.version(scope_node, next_version))),
+            // The shard's node was deleted. A new connection recreates it.
+            Err(Code::NO_NODE) if write.version.is_none() => session.discard(),
             Err(code) if code.is_conflict() => {}
-            Err(code) => return Err(code.failure(&link.connection.server, &path)),
+            Err(code) => return Err(code.failure(&session.connection.server, &path)),
         }
+
+        // The write conflicted, so return the record as it is now.
         if replies.is_empty() {
-            replies = self.call(&link, reads()).await?;
+            replies = self.call(&session, reads()).await?;
         }
         let record = replies.pop();
-        let root = self.note_root(&link, replies.pop())?;
-        Ok(WriteResult::Found(link.stored(root, &path, record)?))
+        let scope_node = self.note_root(&session, replies.pop())?;
+        Ok(WriteResult::Found(
+            session.stored(scope_node, &path, record)?,
+        ))
     }
 
     async fn floor(&self) -> Result<u64, BackendError> {
@@ -265,34 +309,40 @@ impl Store for ZookeeperStore {
     async fn watch(&self, watcher: &impl Watcher) {
         let mut failures = 0;
         loop {
-            let ended = self.watch_once(watcher, &mut failures).await;
+            let result = self.watch_once(watcher, &mut failures).await;
             self.watched.lock().clear();
-            watches::pause(&mut failures, ended).await;
+            watches::pause(&mut failures, result).await;
         }
     }
 
     async fn list(&self, from: Option<String>) -> Result<RecordPage, BackendError> {
-        let link = self.link.connection().await?;
+        let session = self.link.connection().await?;
+        // Each shard is one page.
         let shard: u32 = from.and_then(|from| from.parse().ok()).unwrap_or(0);
-        let folder = format!("{}/{shard:x}", self.root());
-        let ops = vec![Op::Children(folder.clone()), Op::GetData(self.root())];
-        let mut replies = self.call(&link, ops).await?;
-        let root = self.note_root(&link, replies.pop())?;
+        let shard_path = format!("{}/{shard:x}", self.root());
+
+        let ops = vec![Op::Children(shard_path.clone()), Op::GetData(self.root())];
+        let mut replies = self.call(&session, ops).await?;
+        let scope_node = self.note_root(&session, replies.pop())?;
+
         let mut records = Vec::new();
         if let Some(Ok(Reply::Children(children))) = replies.pop() {
             for batch in children.chunks(BATCH) {
                 let reads = batch
                     .iter()
-                    .map(|child| Op::GetData(format!("{folder}/{child}")));
-                let replies = self.call(&link, reads.collect()).await?;
+                    .map(|child| Op::GetData(format!("{shard_path}/{child}")));
+                let replies = self.call(&session, reads.collect()).await?;
                 records.extend(batch.iter().zip(replies).filter_map(|(child, reply)| {
-                    let stored = link.stored(root, &folder, Some(reply)).ok()??;
+                    let stored = session
+                        .stored(scope_node, &shard_path, Some(reply))
+                        .ok()??;
                     let name =
                         RecordName::of_short(&self.link.dial().config.scope, child, &stored.value)?;
                     Some((name, stored))
                 }));
             }
         }
+
         let next = (shard + 1 < SHARDS).then(|| (shard + 1).to_string());
         Ok(RecordPage { records, next })
     }
@@ -302,23 +352,27 @@ impl Store for ZookeeperStore {
         records: Vec<(RecordName, RecordVersion)>,
         floor: u64,
     ) -> Result<(), BackendError> {
-        let link = self.link.connection().await?;
-        let root = link.root();
-        // The versions stay valid as long as the scope's node is changed by these deletions alone.
-        let mut version = root.version;
+        let session = self.link.connection().await?;
+        let scope_node = session.root();
+
+        // Each successful batch increments the version of the scope's node. The records' versions
+        // stay valid as long as nothing else changes that node.
+        let mut scope_version = scope_node.version;
         for batch in records.chunks(BATCH) {
-            let data = FloorRecord::at(floor.max(root.floor)).encode();
-            let mut parts = vec![Op::SetData {
+            let data = FloorRecord::at(floor.max(scope_node.floor)).encode();
+            let mut ops = vec![Op::SetData {
                 path: self.root(),
                 data,
-                version,
+                version: scope_version,
             }];
-            parts.extend(batch.iter().filter_map(|(name, version)| {
-                let (path, version) = (self.path(name), link.node_version(root, version)?);
+            ops.extend(batch.iter().filter_map(|(name, version)| {
+                let path = self.path(name);
+                let version = session.node_version(scope_node, version)?;
                 Some(Op::Delete { path, version })
             }));
-            let replies = self.call(&link, vec![Op::Multi(parts)]).await?;
-            version = version.wrapping_add(replies[0].is_ok().into());
+
+            let replies = self.call(&session, vec![Op::Multi(ops)]).await?;
+            scope_version = scope_version.wrapping_add(replies[0].is_ok().into());
         }
         Ok(())
     }

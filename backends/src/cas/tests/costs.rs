@@ -1,4 +1,4 @@
-//! The load on the store, counted in worlds without faults.
+//! Measures the load on the store in worlds without faults.
 
 use pawl_lock::record::MAX_CLAIMS;
 
@@ -18,10 +18,11 @@ fn sidecar(world: &Arc<World>, number: usize, keys: &[Key]) -> Sidecar {
     Sidecar::start(world, Process::new(world, number), keys, &terms)
 }
 
-/// Asks for a lease with a ttl of 10 s.
+/// Requests a lease with a ttl of 10 s.
 fn ask(sidecar: &Sidecar, key: &Key) -> oneshot::Receiver<Option<pawl_lock::lease::LeaseGrant>> {
     let max_hold = Duration::from_hours(1);
     let wait_until = sidecar.process.now().saturating_add(max_hold);
+
     let (answer, answered) = oneshot::channel();
     sidecar.tell(
         key,
@@ -36,18 +37,19 @@ fn ask(sidecar: &Sidecar, key: &Key) -> oneshot::Receiver<Option<pawl_lock::leas
     answered
 }
 
+/// Creates a world without faults, whose store has the given queue write interval.
 pub(super) fn calm(pace: Duration) -> Arc<World> {
     let world = World::new(Versions::Global, Flaw::None, false);
     *world.pace.lock() = pace;
     world
 }
 
-/// The writes and bytes of a minute.
+/// Waits for a minute, and returns the number of writes and of bytes in that time.
 async fn load(world: &World) -> (u64, usize) {
-    let before = world.load();
+    let (writes_before, bytes_before) = world.load();
     sleep(Duration::from_mins(1)).await;
-    let after = world.load();
-    (after.0 - before.0, after.1 - before.1)
+    let (writes, bytes) = world.load();
+    (writes - writes_before, bytes - bytes_before)
 }
 
 #[tokio::test(start_paused = true)]
@@ -57,11 +59,13 @@ async fn holds_of_all_ages_share_their_beats() {
         .map(|key| Key::try_new(&format!("{key}")).unwrap())
         .collect();
     let sidecar = sidecar(&world, 1, &keys);
+
     for key in &keys {
         ask(&sidecar, key).await.unwrap().unwrap();
         sleep(millis(20)).await;
     }
     sleep(millis(5_000)).await;
+
     let (writes, _) = load(&world).await;
     assert!((18..=61).contains(&writes), "{writes} writes in a minute");
 }
@@ -71,31 +75,29 @@ mod at_scale {
 
     #[tokio::test(start_paused = true)]
     async fn fifty_waiters_cause_no_storm() {
-        // The 20 beats of the holder go to another object.
+        // The bucket's limit is 30 writes of the lock record, plus the holder's 20 beats, which go
+        // to another object.
         for (pace, most) in [(store::PACE, 600), (bucket::PACE, 30 + 20)] {
-            let (world, keys) = (calm(pace), [Key::try_new("a").unwrap()]);
+            let world = calm(pace);
+            let keys = [Key::try_new("a").unwrap()];
+
             let mut sidecars = Vec::new();
             for number in 1..=51 {
                 let sidecar = sidecar(&world, number, &keys);
                 sidecars.push((ask(&sidecar, &keys[0]), sidecar));
                 sleep(millis(50)).await;
             }
+
             let (writes, bytes) = load(&world).await;
             println!("{pace:?}: {writes} writes, {bytes} bytes");
             assert!(
                 writes <= most && bytes <= 60_000_000,
                 "{writes} writes, {bytes} bytes"
             );
-            assert_eq!(
-                sidecars[0]
-                    .1
-                    .backend
-                    .inspect(&keys[0])
-                    .await
-                    .unwrap()
-                    .waiters,
-                50
-            );
+
+            let (_, holder) = &sidecars[0];
+            let inspection = holder.backend.inspect(&keys[0]).await.unwrap();
+            assert_eq!(inspection.waiters, 50);
         }
     }
 
@@ -106,11 +108,14 @@ mod at_scale {
         );
         let backend = backend.connect(&crate::Scope::with_prefix("s").unwrap());
         let waiter = || stories::waiter(Ttl::MAX.as_duration(), millis(3_000));
+
         for _ in 0..MAX_CLAIMS {
             backend.acquire(&waiter()).await.unwrap();
         }
+
         let error = backend.acquire(&waiter()).await.unwrap_err();
         assert_eq!(error.reason(), Some(RECORD_FULL), "{error}");
+
         sleep(millis(4_000)).await;
         backend.acquire(&waiter()).await.unwrap();
     }

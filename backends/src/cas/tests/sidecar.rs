@@ -1,4 +1,4 @@
-//! A sidecar: the real slots, a small engine around them, and the backend under test.
+//! A simulated sidecar: real slots, a minimal engine around them, and the backend under test.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -23,11 +23,11 @@ use tokio::{
 use super::world::{Process, Wire, World, random};
 use crate::cas::CasBackend;
 
-/// A message of a caller to a slot.
+/// A message from a caller to a slot.
 pub(super) enum Message {
     Event(SlotEvent),
     Acquire(NewWaiter, oneshot::Sender<Option<LeaseGrant>>),
-    /// Asks for the deadline of a lease; `None` if it is lost.
+    /// Queries the deadline of a lease. The reply is `None` if the lease is lost.
     Look(LeaseRef, oneshot::Sender<Option<pawl_lock::Instant>>),
 }
 
@@ -40,6 +40,7 @@ pub(super) struct Sidecar {
 
 type Slots = Arc<Mutex<BTreeMap<Key, mpsc::UnboundedSender<Message>>>>;
 
+/// Forwards the backend's events to the slots.
 struct Hints(Slots);
 
 impl EventHandler for Hints {
@@ -50,19 +51,20 @@ impl EventHandler for Hints {
                 let _ = slot.send(Message::Event(event));
             }
         };
+
         match event {
             BackendEvent::Wanted { key, wanted } => send(&key, SlotEvent::Wanted(wanted)),
             BackendEvent::MayBeFree { key } => send(&key, SlotEvent::MayBeFree),
             BackendEvent::Granted {
                 key,
                 hold,
-                sequence: request,
+                sequence,
                 granted,
             } => send(
                 &key,
                 SlotEvent::Granted {
                     hold,
-                    sequence: request,
+                    sequence,
                     granted,
                 },
             ),
@@ -92,10 +94,12 @@ impl Sidecar {
         let mut backend = CasBackend::new(wire, process.clock());
         backend.cache.random = random;
         let backend = Arc::new(backend);
+
         let slots = Slots::default();
         let mut tasks = JoinSet::new();
         let hints = Arc::new(Hints(Arc::clone(&slots)));
         tasks.spawn(Arc::clone(&backend).run(hints));
+
         let id = random();
         for (number, key) in (1..).zip(keys) {
             let (slot, messages) = mpsc::unbounded_channel();
@@ -108,6 +112,7 @@ impl Sidecar {
             let backend = Arc::clone(&backend) as Arc<dyn Backend>;
             tasks.spawn(serve(slot, Arc::clone(&process), backend, messages));
         }
+
         Self {
             process,
             backend,
@@ -123,7 +128,7 @@ impl Sidecar {
     }
 }
 
-/// Runs one slot.
+/// Drives one slot: feeds it messages, responses and timer ticks, and executes its actions.
 async fn serve(
     mut slot: Slot,
     process: Arc<Process>,
@@ -133,6 +138,7 @@ async fn serve(
     let mut calls: FuturesUnordered<BoxFuture<'static, (CallId, CallResponse)>> =
         FuturesUnordered::new();
     let mut waiters: BTreeMap<WaiterId, oneshot::Sender<Option<LeaseGrant>>> = BTreeMap::new();
+
     loop {
         let wake = slot.next_wake().map(|wake| process.truth(wake));
         let tick = async {
@@ -143,6 +149,7 @@ async fn serve(
                 None => std::future::pending().await,
             }
         };
+
         let mut look = None;
         let event = tokio::select! {
             biased;
@@ -158,12 +165,14 @@ async fn serve(
                     SlotEvent::Touch(lease)
                 }
             },
-            Some((call, answer)) = calls.next() => SlotEvent::CallFinished { call, response: answer },
+            Some((call, response)) = calls.next() => SlotEvent::CallFinished { call, response },
             () = tick => SlotEvent::Tick,
         };
+
         process.thaw().await;
         let mut actions = Vec::new();
         slot.handle(process.now(), event, &mut actions);
+
         if let Some((lease, answer)) = look {
             let view = slot.lease(process.now(), lease);
             let is_held = |state| matches!(state, LeaseState::Held | LeaseState::Uncertain);
@@ -173,14 +182,15 @@ async fn serve(
             }
             let _ = answer.send(view.map(|view| view.deadline.instant()));
         }
+
         while let Some(action) = actions.pop() {
             match action {
                 SlotAction::Call { id, call, timeout } => {
                     let (backend, process) = (Arc::clone(&backend), Arc::clone(&process));
                     calls.push(Box::pin(async move {
-                        let answer = make(&*backend, call, timeout).await;
+                        let response = make(&*backend, call, timeout).await;
                         process.thaw().await;
-                        (id, answer)
+                        (id, response)
                     }));
                 }
                 SlotAction::Grant { waiter, grant } => {
@@ -205,6 +215,7 @@ async fn serve(
     }
 }
 
+/// Executes a backend call with a timeout.
 async fn make(backend: &dyn Backend, call: BackendCall, limit: Duration) -> CallResponse {
     async fn within<T>(
         limit: Duration,
@@ -213,6 +224,7 @@ async fn make(backend: &dyn Backend, call: BackendCall, limit: Duration) -> Call
         let late = |_| Err(BackendError::timeout());
         timeout(limit, call).await.unwrap_or_else(late)
     }
+
     match call {
         BackendCall::Acquire(request) => {
             CallResponse::Acquire(within(limit, backend.acquire(&request)).await)

@@ -1,4 +1,4 @@
-//! Orders of events that random worlds reach too rarely.
+//! Scripted scenarios for orderings of events that the random worlds reach too rarely.
 
 use pawl_lock::{
     Backend as _, BackendToken, Deadline, HoldId,
@@ -25,20 +25,23 @@ impl EventHandler for Heard {
     }
 }
 
+/// Creates `N` backends that share a store without faults.
 fn backends<const N: usize>() -> [Arc<CasBackend<Wire>>; N] {
     let world = calm(PACE);
     std::array::from_fn(|number| {
-        let (world, process) = (Arc::clone(&world), Process::new(&world, number + 1));
+        let world = Arc::clone(&world);
+        let process = Process::new(&world, number + 1);
         let clock = process.clock();
         Arc::new(CasBackend::new(Wire { world, process }, clock))
     })
 }
 
-/// Runs the background work until the result is dropped.
+/// Runs a backend's background work until the returned set is dropped.
 fn run(backend: &Arc<CasBackend<Wire>>, heard: Arc<Heard>) -> JoinSet<()> {
     JoinSet::from_iter([Arc::clone(backend).run(heard)])
 }
 
+/// Builds a request for the key `a` that waits in the queue.
 pub(super) fn waiter(ttl: Duration, keep: Duration) -> AcquireRequest {
     AcquireRequest {
         key: Key::try_new("a").unwrap(),
@@ -75,6 +78,7 @@ fn renewal_of(request: &AcquireRequest) -> RenewRequest {
 }
 
 impl CasBackend<Wire> {
+    /// Makes one acquire call, and returns whether the key was granted.
     async fn gets(&self, request: &AcquireRequest) -> bool {
         matches!(
             self.acquire(request).await.unwrap(),
@@ -82,6 +86,7 @@ impl CasBackend<Wire> {
         )
     }
 
+    /// Retries an acquire until it is granted, for up to a minute. Returns how long that took.
     async fn time_to_get(&self, request: &AcquireRequest) -> Duration {
         let start = Instant::now();
         while !self.gets(request).await && start.elapsed() < Duration::from_mins(1) {
@@ -105,7 +110,7 @@ impl CasBackend<Wire> {
     }
 
     /// Renews a hold for three ttls, so that only its heartbeat keeps it alive. Returns the expiry
-    /// that the last renewal promised.
+    /// that the last renewal reported.
     async fn hold_for_a_while(&self, request: &AcquireRequest) -> Instant {
         let ttl = request.ttl.as_duration();
         let mut renewed_at = Instant::now();
@@ -146,16 +151,25 @@ impl CasBackend<Wire> {
 #[tokio::test(start_paused = true)]
 async fn a_late_event_grants_nothing_that_has_expired() {
     let [a, b] = backends();
-    let (first, waiting, heard) = (short(), short(), Arc::<Heard>::default());
+    let first = short();
+    let waiting = short();
+    let heard = Arc::<Heard>::default();
     let name = RecordName::Lock(first.key.clone());
+
+    // The key is handed over to `b`, which does not learn of it.
     assert!(a.gets(&first).await && !b.gets(&waiting).await);
     a.let_go(&first).await;
     let given = a.store.read(&name).await.unwrap();
+
+    // The handover expires, and another attempt takes the key.
     a.time_to_get(&short()).await;
     assert!(!b.gets(&waiting).await);
+
+    // Only now does the watch report the handover.
     let _running = run(&b, Arc::clone(&heard));
     b.cache.forget();
     b.cache.changed(&name, given, b.store.wall_clock_ms());
+
     let events = heard.0.lock();
     assert!(
         !events
@@ -173,11 +187,12 @@ async fn each_dead_waiter_delays_the_others_for_a_ttl() {
     for _ in 0..3 {
         assert!(!dead.gets(&short()).await);
     }
+
     a.let_go(&first).await;
     assert!(a.time_to_get(&short()).await < millis(4_000));
 }
 
-/// The heartbeat goes on, because another hold is renewed.
+/// The heartbeat keeps beating, because another hold is still being renewed.
 #[tokio::test(start_paused = true)]
 async fn a_hold_whose_release_is_lost_ends_after_its_ttl_and_its_lock_delay() {
     let [a, b] = backends();
@@ -186,15 +201,14 @@ async fn a_hold_whose_release_is_lost_ends_after_its_ttl_and_its_lock_delay() {
         lock_delay: millis(5_000),
         ..short()
     };
-    let (lost, kept) = (
-        delayed(),
-        AcquireRequest {
-            key: Key::try_new("b").unwrap(),
-            ..short()
-        },
-    );
+    let lost = delayed();
+    let kept = AcquireRequest {
+        key: Key::try_new("b").unwrap(),
+        ..short()
+    };
     assert!(a.gets(&lost).await && a.gets(&kept).await);
     a.extend(&lost).await;
+
     a.store.process.cut_off(millis(50));
     timeout(millis(100), a.let_go(&lost)).await.unwrap_err();
     let _renewing: JoinSet<()> = JoinSet::from_iter([async move {
@@ -203,6 +217,7 @@ async fn a_hold_whose_release_is_lost_ends_after_its_ttl_and_its_lock_delay() {
             sleep(millis(300)).await;
         }
     }]);
+
     let waited = b.time_to_get(&delayed()).await;
     assert!(
         (millis(5_800)..millis(7_000)).contains(&waited),
@@ -215,8 +230,10 @@ async fn an_attempt_without_an_answer_is_forgotten() {
     let [a] = backends();
     a.store.process.cut_off(millis(50));
     timeout(millis(100), a.gets(&short())).await.unwrap_err();
+
     sleep(Duration::from_mins(5)).await;
     assert_eq!(a.cache.overdue().len(), 1);
+
     let _running = run(&a, Arc::default());
     sleep(millis(1_000)).await;
     assert_eq!(a.cache.overdue(), []);
@@ -225,21 +242,26 @@ async fn an_attempt_without_an_answer_is_forgotten() {
 #[tokio::test(start_paused = true)]
 async fn a_record_stays_for_as_long_as_its_mark_and_the_next_job_sweeps_it() {
     let [a, b] = backends();
-    let (run, keep) = (short(), Duration::from_hours(24));
-    let name = RecordName::Lock(run.key.clone());
-    assert!(a.gets(&run).await);
-    let (hold, token) = (run.hold, pawl_lock::FencingToken::MIN);
-    a.mark(&run.key, Some(NewMark { hold, token, keep }))
-        .await
-        .unwrap();
-    a.let_go(&run).await;
-    let running = self::run(&a, Arc::default());
+    let job = short();
+    let name = RecordName::Lock(job.key.clone());
+
+    assert!(a.gets(&job).await);
+    let mark = NewMark {
+        hold: job.hold,
+        token: pawl_lock::FencingToken::MIN,
+        keep: Duration::from_hours(24),
+    };
+    a.mark(&job.key, Some(mark)).await.unwrap();
+    a.let_go(&job).await;
+
+    let running = run(&a, Arc::default());
     sleep(Duration::from_hours(23)).await;
-    assert!(a.mark(&run.key, None).await.unwrap().is_some());
+    assert!(a.mark(&job.key, None).await.unwrap().is_some());
     drop(running);
 
+    // The mark expires. The first call of `mark` on another sidecar then triggers a sweep.
     sleep(Duration::from_hours(2)).await;
-    let _running = self::run(&b, Arc::default());
+    let _running = run(&b, Arc::default());
     sleep(millis(1_000)).await;
     assert!(b.store.read(&name).await.unwrap().is_some());
     b.mark(&Key::try_new("next").unwrap(), None).await.unwrap();
@@ -318,8 +340,8 @@ async fn a_sweeper_whose_clock_is_ahead_does_not_stop_the_others() {
     assert_eq!(b.record_of(&hold.key).await, None);
 }
 
-/// Watch events are ordered by revision. If it fell, a late event from before the deletion could
-/// pass for a new grant.
+/// Watch events are ordered by revision. If revisions could decrease, a late event from before the
+/// deletion could pass for a new grant.
 #[tokio::test(start_paused = true)]
 async fn revisions_increase_across_a_deletion_whatever_the_clocks_say() {
     let [a, behind] = backends();
@@ -360,6 +382,7 @@ async fn a_second_handover_after_a_restore_does_not_revive_the_first_grant() {
     let first = short();
     let waiting = short();
     assert!(a.gets(&first).await && !b.gets(&waiting).await);
+
     let handover = async {
         a.let_go(&first).await;
         b.acquire(&waiting).await.unwrap()

@@ -13,7 +13,7 @@ use std::{
 
 use parking_lot::Mutex;
 use pawl_kit::clock::Clock;
-use pawl_lock::{Instant as Boot, Key, record::RecordVersion};
+use pawl_lock::{Instant as BootInstant, Key, record::RecordVersion};
 use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
 use tokio::{
     sync::broadcast,
@@ -26,33 +26,34 @@ pub(super) use wire::Wire;
 
 mod wire;
 
-/// The longest time that a message is under way, in milliseconds.
+/// The maximum delay of a message, in milliseconds.
 const LATEST: u64 = 2_500;
-/// The end of a lock record that a newer version of the sidecar has written.
+/// The suffix of a lock record that a newer version of the sidecar has written: an unknown field.
 const NEWER: &[u8] = br#","newer":true}"#;
 
-/// How the store numbers versions.
+/// How the store assigns versions.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Versions {
-    /// By one number for all records, as etcd does.
+    /// One counter for all records, as in etcd.
     Global,
-    /// By one for each record. It starts again after a deletion, so each write also compares the number of deletions.
+    /// One counter per record. It restarts after a deletion, so each write also compares the total
+    /// number of deletions.
     Own,
-    /// By a hash of the content, as the `ETag`s of S3.
+    /// A hash of the content, like the `ETag`s of S3.
     Content,
 }
 
-/// The safeguard that is missing.
+/// A safeguard that is deliberately removed, to show that the checks detect its absence.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Flaw {
     None,
-    /// A claim's age is that of its writer's wall clock.
+    /// A claim's age is computed from its writer's wall clock.
     TrustsWallClocks,
-    /// Writes of locks do not compare the version.
+    /// Writes of lock records do not compare the version.
     WritesAnyVersion,
-    /// A deletion does not raise the floor of tokens.
+    /// A deletion does not raise the token floor.
     ForgetsFloor,
-    /// A claim counts as unchanged since before it was seen.
+    /// A claim counts as unchanged from before it was first seen.
     CountsFromBefore,
     /// A record is deleted although it was written since the sweep read it.
     DeletesAnyVersion,
@@ -65,7 +66,7 @@ pub(super) enum Flaw {
 }
 
 impl Flaw {
-    /// Each flaw, and a world in which it shows.
+    /// Each flaw, with the seed of a world that exposes it.
     pub(super) const ALL: [(Self, u64); 8] = [
         (Self::TrustsWallClocks, 1),
         (Self::WritesAnyVersion, 1),
@@ -79,22 +80,24 @@ impl Flaw {
 }
 
 thread_local! {
-    static DICE: RefCell<StdRng> = RefCell::new(StdRng::seed_from_u64(0));
+    static RNG: RefCell<StdRng> = RefCell::new(StdRng::seed_from_u64(0));
 }
 
-/// Begins the random numbers of this thread anew.
+/// Reseeds this thread's random number generator.
 pub(super) fn seed(seed: u64) {
-    DICE.with(|dice| *dice.borrow_mut() = StdRng::seed_from_u64(seed));
+    RNG.with(|rng| *rng.borrow_mut() = StdRng::seed_from_u64(seed));
 }
 
 pub(super) fn random() -> u64 {
-    DICE.with(|dice| dice.borrow_mut().random())
+    RNG.with(|rng| rng.borrow_mut().random())
 }
 
+/// Returns true with a probability of `percent` %.
 pub(super) fn chance(percent: u64) -> bool {
     random() % 100 < percent
 }
 
+/// Returns a random number in `from..=to`.
 pub(super) fn between(from: u64, to: u64) -> u64 {
     from + random() % (to - from + 1)
 }
@@ -103,27 +106,28 @@ pub(super) const fn millis(millis: u64) -> Duration {
     Duration::from_millis(millis)
 }
 
+/// The store and the network of one simulation.
 pub(super) struct World {
     start: Instant,
     versions: Versions,
     pub(super) flaw: Flaw,
-    /// Whether messages are lost, late or repeated.
+    /// Whether messages are currently being lost, delayed or duplicated.
     pub(super) is_faulty: AtomicBool,
-    /// Whether every second message is slow.
+    /// Whether half of all messages are slow.
     is_slow: bool,
     pub(super) pace: Mutex<Duration>,
-    /// Whether a write lost the field of a newer version.
+    /// Whether a write has dropped the field that a newer version added.
     pub(super) has_lost_field: AtomicBool,
     state: Mutex<State>,
     changes: broadcast::Sender<RecordName>,
-    /// Messages under way: they arrive also when their sender has given up.
+    /// The messages in flight. They arrive even if their sender has given up.
     messages: Mutex<JoinSet<()>>,
 }
 
 #[derive(Default)]
 struct State {
     writes: u64,
-    /// The bytes of all writes, also of refused ones.
+    /// The total size of all writes, including rejected ones.
     bytes: usize,
     deletions: u64,
     floor: u64,
@@ -131,18 +135,20 @@ struct State {
     records: BTreeMap<RecordName, (Vec<u8>, u64)>,
 }
 
-/// A process: its clocks, and whether it runs.
+/// A simulated process, with its own clocks and faults.
 pub(super) struct Process {
     pub(super) number: usize,
     start: Instant,
+    /// Its boot clock at `start`, in nanoseconds.
     base: u64,
-    /// How fast its boot clock runs, in thousandths of a percent. Two differ by 1 % at most.
+    /// The speed of its boot clock, where 100,000 is true time. Any two processes differ by at most
+    /// 1 %.
     rate: u64,
-    /// How wrong its wall clock is, in milliseconds.
+    /// How far its wall clock is ahead of the true time, in milliseconds.
     skew: Mutex<i64>,
     frozen_until: Mutex<Instant>,
     pub(super) is_dead: AtomicBool,
-    /// Until when none of its messages arrives.
+    /// Until this instant, none of its messages arrive.
     cut_until: Mutex<Instant>,
 }
 
@@ -178,21 +184,26 @@ impl World {
         })
     }
 
-    /// The writes that took effect, and the bytes that the store has received.
+    /// Returns the number of writes that took effect, and the number of bytes that the store has
+    /// received.
     pub(super) fn load(&self) -> (u64, usize) {
         let state = self.state.lock();
         (state.writes, state.bytes)
     }
 
-    /// Makes a backup, and restores it after a while. As on the real servers, no version gets another content.
+    /// Takes a backup, and restores it after a delay. As on the real servers, a version is never
+    /// reused for different content.
     pub(super) async fn restore(&self, after: Duration) {
         let backup = {
             let state = self.state.lock();
             (state.records.clone(), state.floor)
         };
+
         sleep(after).await;
         let mut state = self.state.lock();
-        (state.records, state.floor) = backup;
+        let (records, floor) = backup;
+        state.records = records;
+        state.floor = floor;
         state.deletions += 1;
     }
 
@@ -205,7 +216,7 @@ impl World {
         state.deletions += 1;
     }
 
-    /// The record of a key, for messages.
+    /// Returns the record of a key as a string, for failure messages.
     pub(super) fn show(&self, key: &Key) -> String {
         let stored = self.get(&RecordName::Lock(key.clone()));
         stored.map_or_else(String::new, |stored| {
@@ -213,7 +224,8 @@ impl World {
         })
     }
 
-    /// Writes or deletes a record if it has this version.
+    /// Writes a record, or deletes it if `value` is `None`, provided that the version and the floor
+    /// match.
     fn apply(
         &self,
         name: &RecordName,
@@ -231,6 +243,7 @@ impl World {
             _ => false,
         };
         let is_same = current.as_ref().map(|stored| &stored.version) == version;
+
         let mut state = self.state.lock();
         state.bytes += value.as_ref().map_or(0, Vec::len);
         if !(is_same || is_any) || state.floor != floor {
@@ -240,12 +253,14 @@ impl World {
                 WriteResult::Changed
             };
         }
+
         if let (Some(old), Some(new), Flaw::None | Flaw::DropsFields) =
             (&current, &value, self.flaw)
         {
             let is_lost = old.value.ends_with(NEWER) && !new.ends_with(NEWER);
             self.has_lost_field.fetch_or(is_lost, Ordering::Relaxed);
         }
+
         state.writes += 1;
         state.deletions += u64::from(value.is_none());
         let own = || {
@@ -263,11 +278,13 @@ impl World {
                 hasher.finish()
             }
         };
+
         match value {
             Some(value) => state.records.insert(name.clone(), (value, number)),
             None => state.records.remove(name),
         };
         drop(state);
+
         let _ = self.changes.send(name.clone());
         let written = self.get(name);
         let deleted = || RecordVersion("".into());
@@ -278,7 +295,7 @@ impl World {
         self.is_faulty.load(Ordering::Relaxed)
     }
 
-    /// How long a message takes.
+    /// Returns a random delay for one message.
     fn delay(&self) -> Duration {
         let quick = Duration::from_micros(between(500, 5_000));
         if !self.is_faulty() {
@@ -313,13 +330,13 @@ impl Process {
         })
     }
 
-    pub(super) fn now(&self) -> Boot {
+    pub(super) fn now(&self) -> BootInstant {
         let passed = u64::try_from(self.start.elapsed().as_nanos()).unwrap();
-        Boot::from_nanos(self.base + passed / 100_000 * self.rate)
+        BootInstant::from_nanos(self.base + passed / 100_000 * self.rate)
     }
 
-    /// The true time of an instant of its clock.
-    pub(super) fn truth(&self, at: Boot) -> Instant {
+    /// Converts an instant on this process's boot clock to true time.
+    pub(super) fn truth(&self, at: BootInstant) -> Instant {
         let passed = at.as_nanos().saturating_sub(self.base) / self.rate * 100_000;
         self.start + Duration::from_nanos(passed)
     }
@@ -329,7 +346,7 @@ impl Process {
         Clock::simulated(move || process.now())
     }
 
-    /// Sets its wall clock `skew_ms` ahead of the true time.
+    /// Sets the process's wall clock `skew_ms` ahead of the true time.
     pub(super) fn set_wall_clock(&self, skew_ms: i64) {
         *self.skew.lock() = skew_ms;
     }
@@ -347,7 +364,7 @@ impl Process {
         *self.cut_until.lock() > Instant::now()
     }
 
-    /// Waits while the process does not run.
+    /// Waits while the process is frozen. Never returns if it is dead.
     pub(super) async fn thaw(&self) {
         loop {
             if self.is_dead.load(Ordering::Relaxed) {

@@ -1,4 +1,4 @@
-//! An established connection, and whether it answers.
+//! An established connection, and the detection of its silence.
 
 use std::{
     ops::Deref,
@@ -15,32 +15,35 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 
 use crate::connection::{backoff, response_timeout, response_timeout::ResponseTimeout};
 
-/// An established connection, which may have been left since.
+/// An established connection, which may have been discarded since. Dereferences to the driver's
+/// connection.
 pub struct OpenConnection<C> {
     connection: Arc<C>,
     made: Instant,
-    /// Cancelled once it has ended, or is known to be useless.
+    /// Cancelled when the connection closes or is known to be unusable.
     ended: CancellationToken,
-    /// Cancelled once no new call uses it.
+    /// Cancelled when new calls must stop using the connection, because it has closed or gone
+    /// silent.
     pub(super) discarded: CancellationToken,
-    /// Cancelled if it leaves calls unanswered for too long.
+    /// Cancelled when calls have gone without a response for too long.
     pub(super) silent: CancellationToken,
     calls: Mutex<Unanswered>,
 }
 
 #[derive(Default)]
 struct Unanswered {
-    /// The number of calls that wait.
+    /// The number of calls that are waiting for a response.
     awaited: u32,
-    /// Since when an answer is missing, also that to a call that was cancelled.
+    /// Since when a response has been outstanding. Cancelling a call does not reset it, so silence
+    /// is detected even if every caller gives up early.
     since: Option<Instant>,
 }
 
-/// Counts a call while it waits.
+/// Counts a call as pending until it is dropped.
 struct Awaited<'a>(&'a Mutex<Unanswered>);
 
 impl<C> OpenConnection<C> {
-    /// A connection that cancels `ended` when it ends.
+    /// Wraps a connection that cancels `closed` when it closes.
     pub(crate) fn new(connection: C, ended: CancellationToken) -> Self {
         Self::of(Arc::new(connection), Instant::now(), ended)
     }
@@ -56,42 +59,45 @@ impl<C> OpenConnection<C> {
         }
     }
 
-    /// The same connection for new calls, after it was merely slow.
+    /// Returns a fresh handle to the same connection, to put it back into use after it proved to be
+    /// merely slow.
     pub(super) fn again(&self) -> Self {
         Self::of(Arc::clone(&self.connection), self.made, self.ended.clone())
     }
 
-    /// Whether it was left for its silence alone.
+    /// Returns whether the connection was discarded only because it went silent.
     pub(super) fn is_slow(&self) -> bool {
         self.silent.is_cancelled() && !self.ended.is_cancelled()
     }
 
-    /// The time since it was made.
+    /// Returns the time since the connection was opened.
     pub(crate) fn age(&self) -> Duration {
         self.made.elapsed()
     }
 
-    /// Whether new calls use it.
+    /// Returns whether new calls may use the connection.
     pub(crate) fn is_in_use(&self) -> bool {
         !self.discarded.is_cancelled()
     }
 
-    /// Uses it for no new call. Calls under way go on.
+    /// Stops new calls from using the connection. Calls in flight continue.
     pub(crate) fn discard(&self) {
         self.ended.cancel();
     }
 
-    /// Leaves it when the guard is dropped, unless that was disarmed.
+    /// Returns a guard that discards the connection when it is dropped, unless it is disarmed
+    /// first.
     pub(crate) fn discard_on_drop(&self) -> DropGuard {
         self.ended.clone().drop_guard()
     }
 
-    /// Waits until it is left. Cancel safe.
+    /// Waits until the connection is discarded. Cancel safe.
     pub(crate) async fn discarded(&self) {
         self.discarded.cancelled().await;
     }
 
-    /// Waits for the answer to a call, and notes for how long it is missing. This needs no timer for each call.
+    /// Waits for the response to a call, and tracks how long it is outstanding. A single task
+    /// monitors all calls, so no call needs a timer of its own.
     pub(crate) async fn awaits<T>(&self, answer: impl Future<Output = T>) -> T {
         let awaited = Awaited::new(&self.calls);
         let answer = answer.await;
@@ -100,13 +106,14 @@ impl<C> OpenConnection<C> {
         answer
     }
 
-    /// Notes that something arrived, so the connection is not silent.
+    /// Records that data has arrived, so the connection is not silent.
     pub(crate) fn heard(&self) {
         let mut calls = self.calls.lock();
         calls.since = (calls.awaited > 0).then(Instant::now);
     }
 
-    /// The pause before the next connection, so that a server that closes each one at once gets no storm of them.
+    /// Returns the delay before the next connection, so that a server that closes every connection
+    /// immediately is not flooded with new ones.
     pub(super) fn pause(&self) -> Duration {
         if self.age() < backoff::LAST && !self.silent.is_cancelled() {
             backoff::after_short_life()
@@ -115,14 +122,16 @@ impl<C> OpenConnection<C> {
         }
     }
 
-    /// For how long nothing has arrived, if a call waits.
+    /// Returns how long pending calls have waited without anything arriving, or zero if there are
+    /// none.
     fn silence(&self) -> Duration {
         let calls = self.calls.lock();
         let since = calls.since.filter(|_| calls.awaited > 0);
         since.map_or(Duration::ZERO, |since| since.elapsed())
     }
 
-    /// Leaves the connection when it falls silent. Ends then, or when it was dropped.
+    /// Discards the connection when it goes silent. Returns after that, or once the connection has
+    /// been dropped.
     pub(super) async fn watch(open: Weak<Self>, patience: &ResponseTimeout) {
         let mut pause = response_timeout::SHORTEST;
         loop {
@@ -130,8 +139,10 @@ impl<C> OpenConnection<C> {
             let Some(open) = open.upgrade() else {
                 return;
             };
+
             let limit = patience.get(Instant::now());
-            // On a busy machine the answer may have arrived and not be read yet, so the tasks that read it run first.
+            // On a busy machine the response may have arrived without being read yet, so let the
+            // reading tasks run first.
             for _ in 0..4 {
                 if open.silence() >= limit {
                     yield_now().await;
@@ -142,6 +153,7 @@ impl<C> OpenConnection<C> {
                 open.silent.cancel();
                 return open.discarded.cancel();
             }
+
             pause = limit
                 .saturating_sub(open.silence())
                 .min(response_timeout::SHORTEST);

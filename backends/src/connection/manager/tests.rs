@@ -1,10 +1,10 @@
-//! The rules that hold for the connections of all backends, in simulated time.
+//! Tests of the connection management that all backends share, in simulated time.
 
 use std::{future::pending, sync::atomic::AtomicBool};
 
 use super::*;
 
-/// A cluster of two members. A connection is its number.
+/// A fake cluster with two members. Each connection is just the sequence number of its dial.
 #[derive(Default)]
 struct Cluster {
     dials: AtomicU32,
@@ -42,76 +42,89 @@ fn error(category: ErrorCategory, outcome: CallOutcome) -> BackendError {
 
 #[tokio::test(start_paused = true)]
 async fn callers_share_an_attempt_that_outlives_them() {
-    let link = link();
-    let impatient = timeout(Duration::from_millis(1), link.connection());
+    let manager = link();
+    let impatient = timeout(Duration::from_millis(1), manager.connection());
     assert!(impatient.await.is_err());
-    let (one, other) = tokio::join!(link.connection(), link.connection());
+
+    let (one, other) = tokio::join!(manager.connection(), manager.connection());
     assert_eq!((**one.unwrap(), **other.unwrap()), (0, 0));
-    link.disconnect();
-    assert!(link.current().is_none());
-    assert_eq!(**link.connection().await.unwrap(), 1);
+
+    manager.disconnect();
+    assert!(manager.current().is_none());
+    assert_eq!(**manager.connection().await.unwrap(), 1);
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_server_that_is_down_gets_few_attempts() {
-    let link = link();
-    link.dial().is_down.store(true, Ordering::Relaxed);
+    let manager = link();
+    manager.dial().is_down.store(true, Ordering::Relaxed);
+
     let start = Instant::now();
     while start.elapsed() < Duration::from_mins(1) {
-        let error = link.connection().await.err().unwrap();
+        let error = manager.connection().await.err().unwrap();
         assert_eq!(error.outcome(), CallOutcome::NotApplied);
         sleep(Duration::from_millis(1)).await;
     }
-    let dials = link.dial().dials.load(Ordering::Relaxed);
+
+    let dials = manager.dial().dials.load(Ordering::Relaxed);
     assert!((120..400).contains(&dials), "{dials}");
-    link.dial().is_down.store(false, Ordering::Relaxed);
-    assert!(timeout(backoff::LAST * 2, link.opened()).await.is_ok());
+
+    manager.dial().is_down.store(false, Ordering::Relaxed);
+    assert!(timeout(backoff::LAST * 2, manager.opened()).await.is_ok());
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_call_on_a_silent_connection_is_repeated_in_a_sixth_of_the_ttl() {
-    let link = link();
-    link.note(Duration::from_secs(3));
+    let manager = link();
+    manager.note(Duration::from_secs(3));
     let start = Instant::now();
-    let asked = link.call(|open| async move {
+
+    let call = manager.call(|open| async move {
         if **open == 0 {
             open.awaits(pending::<()>()).await;
         }
         Ok(**open)
     });
-    let asked = asked.await.unwrap();
-    assert_eq!((asked.response, asked.is_repeated), (1, true));
+    let result = call.await.unwrap();
+
+    assert_eq!((result.response, result.is_repeated), (1, true));
     let took = start.elapsed().as_millis();
     assert!((500..550).contains(&took), "{took} ms");
 }
 
 #[tokio::test(start_paused = true)]
 async fn silence_is_found_also_if_each_call_gives_up_early() {
-    let link = link();
-    let open = link.connection().await.unwrap();
+    let manager = link();
+    let open = manager.connection().await.unwrap();
+
     for _ in 0..20 {
         let call = open.awaits(pending::<()>());
         assert!(timeout(Duration::from_millis(100), call).await.is_err());
     }
+
     assert!(!open.is_in_use());
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_slow_connection_is_used_again_while_no_other_can_be_made() {
-    let link = link();
-    let open = link.connection().await.unwrap();
-    link.dial().is_down.store(true, Ordering::Relaxed);
+    let manager = link();
+    let open = manager.connection().await.unwrap();
+    manager.dial().is_down.store(true, Ordering::Relaxed);
+
     open.awaits(sleep(Duration::from_secs(2))).await;
     assert!(!open.is_in_use());
-    assert_eq!(**link.connection().await.unwrap(), 0);
+
+    assert_eq!(**manager.connection().await.unwrap(), 0);
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_connection_without_calls_is_not_silent() {
-    let link = link();
-    let open = link.connection().await.unwrap();
+    let manager = link();
+    let open = manager.connection().await.unwrap();
+
     open.awaits(sleep(Duration::from_millis(900))).await;
     sleep(Duration::from_mins(1)).await;
+
     assert!(open.is_in_use());
 }
 
@@ -123,11 +136,12 @@ async fn an_outcome_is_unknown_if_that_of_either_call_is() {
         ([Unknown, NotApplied], Unknown),
         ([NotApplied, NotApplied], NotApplied),
     ] {
-        let link = link();
-        let asked = link.call(|open| async move {
+        let manager = link();
+        let call = manager.call(|open| async move {
             open.discard();
             Err::<(), _>(error(ErrorCategory::Unavailable, outcomes[**open as usize]))
         });
-        assert_eq!(asked.await.err().unwrap().outcome(), expected);
+
+        assert_eq!(call.await.err().unwrap().outcome(), expected);
     }
 }

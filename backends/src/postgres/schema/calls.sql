@@ -1,17 +1,22 @@
--- Pawl in Postgres: the functions that sidecars call for a key. Version 1.
+-- Pawl's schema, version 1: the functions that sidecars call for a key.
 --
--- Each call is one statement, and so one transaction. It locks the key's row before it reads anything else, and reads the clock
--- after that. Names of parameters end in _ms for milliseconds, and in _us for microseconds since 1970. Answers are JSON, as text.
+-- Each call is a single statement, and therefore one transaction. It locks the key's row before it
+-- reads anything else, and then reads the clock. Parameters whose names end in _ms are
+-- milliseconds, and those that end in _us are microseconds since the Unix epoch. Results are JSON,
+-- returned as text.
 --
--- The caller sets how the transaction commits (commit_as), the search_path, and the lock_timeout, which limits how long a call
--- waits for a locked row.
+-- The caller sets the commit mode (see commit_as), the search_path, and the lock_timeout, which
+-- limits how long a call waits for a locked row.
 
--- Grants an exclusive hold of a key that is free and that concerns nobody else, and otherwise answers null: then acquire_any
--- decides.
+-- The fast path: grants an exclusive hold if the key is free and uncontended. Otherwise it returns
+-- null, and acquire_any decides.
 --
--- It is one statement, because each one costs as much as the change of the row. The conflicting row decides, because this statement
--- locks it and reads it again. The hold lasts from before it waits for the row. The epoch is read as in enter_epoch. Until an
--- hour after a promotion or a restore, the caller's longest ttl may count: see lost_until.
+-- It consists of a single statement, because each additional one would cost as much as the row
+-- update itself. The conditions on the key are in the ON CONFLICT clause, which locks the existing
+-- row and reads its latest version. The hold's ttl counts from before any wait for that row.
+--
+-- The epoch is read as in enter_epoch. The fast path is disabled for an hour after a promotion or a
+-- restore, because the recovery pause may then depend on the caller's maximum ttl (see lost_until).
 CREATE OR REPLACE FUNCTION "pawl".acquire_free(
   p_scope text, p_key text, p_hold uuid, p_ttl_ms bigint, p_idle boolean, p_owner text, p_channel text, p_not_after_us bigint
 ) RETURNS text LANGUAGE plpgsql AS $$
@@ -38,8 +43,10 @@ BEGIN
 END
 $$;
 
--- Removes a hold from a key whose row is locked, and returns whether it had not expired. An expired hold is kept, because it
--- shows when its holder was lost. It leaves its heartbeat, which a beat in flight may extend.
+-- Removes a hold from a key whose row is already locked. Returns whether the hold was still valid.
+--
+-- An expired hold is kept, because the lock delay counts from its expiry. It is detached from its
+-- heartbeat, though, because a beat in flight may still extend that.
 CREATE OR REPLACE FUNCTION "pawl".let_go(p_id bigint, p_hold uuid) RETURNS boolean
 LANGUAGE plpgsql AS $$
 DECLARE
@@ -53,17 +60,22 @@ BEGIN
   IF FOUND THEN
     RETURN v_was_owner;
   END IF;
+
   DELETE FROM "pawl".sharers s WHERE s.lock_id = p_id AND s.hold = p_hold AND s.expires_at > v_now;
   RETURN FOUND;
 END
 $$;
 
--- Requests a hold of any key. Answers a token, or the holder and the queue, or an error: late (the call arrived after
--- p_not_after_us, or its attempt was abandoned), collision (another key has the same hash).
+-- Requests a hold in either mode, whatever the state of the key. Returns one of:
+-- * a token, if the hold is granted
+-- * the holder and the position in the queue, if the key is busy
+-- * the error "late", if the call arrived after p_not_after_us or its attempt was abandoned
+-- * the error "collision", if another key has the same hash
 --
--- p_age_ms and p_keep_ms describe the place in the queue to take if the key is not free; they are null for an attempt
--- that does not wait. p_idle says whether the sidecar may keep the hold without a lease.
--- A channel that starts with "-" belongs to a sidecar that receives no notifications.
+-- p_age_ms and p_keep_ms are the age and ttl of the queue entry to create if the key is busy. Both
+-- are null for an attempt that does not wait. p_idle says whether the sidecar may retain the hold
+-- without a lease. A channel that starts with "-" belongs to a sidecar that cannot receive
+-- notifications.
 CREATE OR REPLACE FUNCTION "pawl".acquire_any(
   p_scope text, p_key text, p_hold uuid, p_ttl_ms bigint, p_idle boolean, p_owner text, p_channel text, p_not_after_us bigint,
   p_shared boolean, p_fifo boolean, p_age_ms bigint, p_keep_ms bigint, p_lock_delay_ms bigint
@@ -90,6 +102,7 @@ BEGIN
   IF v_lock.key <> p_key OR v_lock.scope <> p_scope THEN
     RETURN '{"error":"collision"}';
   END IF;
+
   IF v_lock.abandoned_until > v_now THEN
     v_is_abandoned := EXISTS (SELECT FROM "pawl".abandoned a WHERE a.hold = p_hold);
   END IF;
@@ -97,8 +110,9 @@ BEGIN
     RETURN json_build_object('error', 'late', 'now_us', v_now_us)::text;
   END IF;
 
-  -- A hold that has ended by its heartbeat is taken only after that was stopped. The statement waits for a beat in flight, and no later
-  -- one succeeds. A heartbeat without a hold is left by an administrator who removed the hold: then its sidecar must notice that.
+  -- Before taking over a hold whose heartbeat has expired, stop that heartbeat. The update waits
+  -- for any beat in flight, and no later beat can succeed. A heartbeat without a hold means that an
+  -- administrator removed the hold. It is stopped too, so that its sidecar notices.
   IF v_lock.heartbeat IS NOT NULL THEN
     IF v_lock.hold IS NULL OR v_lock.expires_at <= v_now THEN
       UPDATE "pawl".heartbeats p SET is_stopped = true
@@ -107,7 +121,8 @@ BEGIN
     v_lock.expires_at := "pawl".ends_at(v_lock.expires_at, v_lock.heartbeat);
   END IF;
 
-  -- The exclusive hold. If it belongs to this attempt, it is extended, because its answer may have been lost.
+  -- Check the exclusive hold. If it already belongs to this attempt, the earlier response may have
+  -- been lost, so extend it and return its token again.
   IF v_lock.hold = p_hold AND v_lock.expires_at > v_now THEN
     UPDATE "pawl".locks l SET expires_at = greatest(l.expires_at, v_expires_at), owner = p_owner, channel = p_channel
     WHERE l.id = v_lock.id RETURNING l.token INTO v_token;
@@ -118,14 +133,16 @@ BEGIN
   END IF;
 
   IF v_lock.has_others THEN
-    -- Expired places may be deleted at this moment.
+    -- Expired queue entries may be deleted concurrently.
     SELECT min(w.since) FILTER (WHERE w.hold = p_hold AND w.keep_until > v_now),
            coalesce(bool_or(w.hold <> p_hold AND w.keep_until > v_now), false), bool_or(w.keep_until <= v_now),
            EXISTS (SELECT FROM "pawl".sharers s WHERE s.lock_id = v_lock.id)
     INTO v_kept, v_has_waiters, v_has_expired, v_has_sharers FROM "pawl".waiters w WHERE w.lock_id = v_lock.id;
   END IF;
+
   IF v_has_sharers AND v_token IS NULL THEN
-    -- A renewal may extend an expired hold at this moment, so the rows are locked before they are read.
+    -- A concurrent renewal may be extending a hold that looks expired, so lock the rows before
+    -- reading them.
     SELECT greatest(v_lost_at, max(s.expires_at)) INTO v_lost_at FROM (
       SELECT x.expires_at FROM "pawl".sharers x
       WHERE x.lock_id = v_lock.id AND x.expires_at <= v_now AND x.hold <> p_hold FOR UPDATE
@@ -137,16 +154,19 @@ BEGIN
       WHERE s.lock_id = v_lock.id AND s.hold <> p_hold AND s.expires_at > v_now ORDER BY s.expires_at DESC LIMIT 1;
     END IF;
   END IF;
+
   IF v_token IS NOT NULL THEN
     RETURN json_build_object('token', v_token, 'now_us', v_now_us,
                              'wanted', "pawl".wanted(v_lock.id, p_hold, p_shared, v_now))::text;
   END IF;
 
-  -- The quiet time after a holder was lost, and after an epoch began.
+  -- The key stays closed during the epoch's recovery pause, and during the lock delay after a
+  -- holder was lost.
   v_quiet_until := greatest(v_epoch.quiet_until, v_lost_at + p_lock_delay_ms * c_ms);
   v_until := greatest(v_holder.expires_at, CASE WHEN v_quiet_until > v_now THEN v_quiet_until END);
 
-  -- The queue. A repeated request may make a place older but never younger, because a slow network delays its age.
+  -- Check the queue. A repeated request can make its entry older but never younger, because network
+  -- delay makes the reported age too low.
   v_since := least(v_kept, v_since);
   IF v_has_expired THEN
     DELETE FROM "pawl".waiters w WHERE w.lock_id = v_lock.id AND w.keep_until <= v_now;
@@ -156,12 +176,14 @@ BEGIN
     WHERE w.lock_id = v_lock.id AND w.hold <> p_hold AND NOT (w.is_shared AND p_shared) AND (w.since, w.hold) < (v_since, p_hold);
   END IF;
 
-  -- Whatever blocks the attempt ends at v_until.
+  -- v_until is now the time at which the attempt stops being blocked, or null if it can be granted.
+  -- Remove its queue entry if it is granted or no longer waits.
   IF v_kept IS NOT NULL AND (v_until IS NULL OR p_age_ms IS NULL) THEN
     DELETE FROM "pawl".waiters w WHERE w.lock_id = v_lock.id AND w.hold = p_hold;
   END IF;
   IF v_until IS NULL THEN
     v_token := "pawl".next_token(v_lock.token, v_lock.epoch, v_epoch.number, v_now_us);
+
     IF v_has_sharers THEN
       DELETE FROM "pawl".sharers s WHERE s.lock_id = v_lock.id AND s.expires_at <= v_now;
     END IF;
@@ -170,14 +192,17 @@ BEGIN
         owner = p_owner, channel = p_channel, since = v_now, expires_at = v_expires_at, heartbeat = NULL, may_idle = p_idle,
         has_others = p_shared OR v_has_waiters, used_on = (v_now AT TIME ZONE 'UTC')::date
     WHERE l.id = v_lock.id;
+
     IF p_shared THEN
       INSERT INTO "pawl".sharers (lock_id, hold, token, owner, channel, since, expires_at)
       VALUES (v_lock.id, p_hold, v_token, p_owner, p_channel, v_now, v_expires_at);
     END IF;
+
     RETURN json_build_object('token', v_token, 'before', v_lock.token, 'now_us', v_now_us,
                              'wanted', CASE WHEN v_has_waiters THEN "pawl".wanted(v_lock.id, p_hold, p_shared, v_now) END)::text;
   END IF;
 
+  -- The key is busy. Create or refresh the queue entry if the attempt waits.
   IF p_age_ms IS NOT NULL THEN
     UPDATE "pawl".locks l SET has_others = true WHERE l.id = v_lock.id AND NOT l.has_others;
     INSERT INTO "pawl".waiters (lock_id, hold, is_shared, channel, since, keep_until)
@@ -190,6 +215,7 @@ BEGIN
   ELSIF v_kept IS NOT NULL THEN
     PERFORM "pawl".wake(v_lock.id, v_now);
   END IF;
+
   RETURN json_build_object(
     'holder', "pawl".holder(v_holder.owner, v_holder.hold IS DISTINCT FROM v_lock.hold, v_holder.token, v_now - v_holder.since,
                             v_holder.expires_at - v_now, coalesce(v_holder.hold = v_lock.hold AND v_lock.may_idle, false)),
@@ -199,11 +225,13 @@ BEGIN
 END
 $$;
 
--- acquire_free for several keys, with an answer for each request. Of several attempts for one key, only one is tried.
+-- Runs acquire_free for a batch of keys, and returns one result for each request. If several
+-- requests have the same key, only the first is tried.
 --
--- It waits for no row that exists, and locks only rows that are free. So a locked row delays no other key, and no renewal
--- waits for this call. It does wait while another call creates or deletes the row of a new key. Two such calls do not
--- block each other forever, because they treat the keys in the order of their ids.
+-- It never waits for an existing row, and only locks the rows of free keys. A locked row therefore
+-- delays no other key, and no renewal has to wait for this call. It does wait while another call is
+-- inserting or deleting the row of a new key. Two batches cannot deadlock, because both process
+-- their keys in the order of their ids.
 CREATE OR REPLACE FUNCTION "pawl".acquire_locks(p_scope text, p_requests json, p_channel text, p_not_after_us bigint) RETURNS text
 LANGUAGE plpgsql AS $$
 DECLARE
@@ -220,11 +248,12 @@ BEGIN
     CONTINUE WHEN NOT FOUND;
     v_answers[r.place] := "pawl".acquire_free(p_scope, r.key, r.hold, r.ttl_ms, r.idle, r.owner, p_channel, p_not_after_us);
   END LOOP;
+
   RETURN '[' || array_to_string(v_answers, ',', 'null') || ']';
 END
 $$;
 
--- Releases a hold, and notifies the next waiter. Answers whether it had not expired.
+-- Releases a hold, and notifies the next waiter. Returns whether the hold was still valid.
 CREATE OR REPLACE FUNCTION "pawl".release_lock(p_scope text, p_key text, p_hold uuid) RETURNS text
 LANGUAGE plpgsql AS $$
 DECLARE
@@ -232,21 +261,25 @@ DECLARE
   v_has_others boolean;
   v_was_owner boolean := true;
 BEGIN
-  -- The common case: an exclusive hold that needs no heartbeat.
+  -- The common case: an exclusive hold that is valid without its heartbeat.
   UPDATE "pawl".locks l SET hold = NULL, heartbeat = NULL WHERE l.id = v_id AND l.hold = p_hold AND l.expires_at > clock_timestamp()
   RETURNING l.has_others INTO v_has_others;
+
   IF NOT FOUND THEN
     SELECT l.has_others INTO v_has_others FROM "pawl".locks l WHERE l.id = v_id FOR UPDATE;
     v_was_owner := "pawl".let_go(v_id, p_hold);
   END IF;
+
   IF v_has_others THEN
     PERFORM "pawl".wake(v_id, clock_timestamp());
   END IF;
+
   RETURN v_was_owner::text;
 END
 $$;
 
--- The same for several exclusive holds. It waits for no row: a request whose answer is null must be made alone.
+-- Runs release_lock for a batch of exclusive holds. It never waits for a row. A request whose
+-- result is null must be sent again individually.
 CREATE OR REPLACE FUNCTION "pawl".release_locks(p_scope text, p_requests json) RETURNS text
 LANGUAGE plpgsql AS $$
 DECLARE
@@ -261,8 +294,8 @@ BEGIN
 END
 $$;
 
--- Releases a hold and requests another one of the same key: [was_owner, the answer of acquire_any]. The next waiter is notified
--- if the key is still free for it.
+-- Releases a hold, and requests another one for the same key. Notifies the next waiter if the key
+-- is still available to it. Returns [was_owner, the result of acquire_any].
 CREATE OR REPLACE FUNCTION "pawl".release_and_acquire(
   p_scope text, p_key text, p_hold uuid, p_ttl_ms bigint, p_idle boolean, p_owner text, p_channel text, p_not_after_us bigint,
   p_shared boolean, p_fifo boolean, p_age_ms bigint, p_keep_ms bigint, p_lock_delay_ms bigint, p_released uuid
@@ -272,18 +305,22 @@ DECLARE
   v_was_owner boolean;
   v_answer text;
 BEGIN
-  -- The epoch comes before the key's row, as in acquire_any.
+  -- Enter the epoch before locking the key's row, as acquire_any does.
   PERFORM "pawl".enter_epoch(p_ttl_ms);
+
   v_id := ("pawl".lock_row(p_scope, p_key)).id;
   v_was_owner := "pawl".let_go(v_id, p_released);
+
   v_answer := "pawl".acquire_any(p_scope, p_key, p_hold, p_ttl_ms, p_idle, p_owner, p_channel, p_not_after_us,
                                  p_shared, p_fifo, p_age_ms, p_keep_ms, p_lock_delay_ms);
+
   PERFORM "pawl".wake(v_id, clock_timestamp());
   RETURN format('[%s,%s]', v_was_owner::text, v_answer);
 END
 $$;
 
--- Releases an exclusive hold, and keeps the key closed for the rest of its minHold. Answers whether it had not expired.
+-- Releases an exclusive hold, but keeps the key closed for its remaining minHold. Returns whether
+-- the hold was still valid.
 CREATE OR REPLACE FUNCTION "pawl".rest_lock(p_scope text, p_key text, p_hold uuid, p_rest_ms bigint) RETURNS text
 LANGUAGE plpgsql AS $$
 BEGIN
@@ -295,11 +332,12 @@ BEGIN
 END
 $$;
 
--- Answers the mark of a key, [token, age_ms], or null. With p_hold it writes the mark first, if that still is the key's hold.
+-- Returns the mark of a key as [token, age_ms], or null if it has none. If p_hold is given and
+-- still holds the key, the mark is written first.
 CREATE OR REPLACE FUNCTION "pawl".mark_run(p_scope text, p_key text, p_hold uuid, p_token bigint, p_keep_ms bigint) RETURNS text
 LANGUAGE plpgsql AS $$
 BEGIN
-  -- The next grant waits for this row, so its holder sees the mark.
+  -- Lock the key's row, so that the next grant has to wait and its holder sees the mark.
   PERFORM FROM "pawl".locks l
   WHERE l.id = "pawl".hash_key(p_scope, p_key) AND l.hold = p_hold AND "pawl".ends_at(l.expires_at, l.heartbeat) > clock_timestamp()
   FOR UPDATE;
@@ -308,6 +346,7 @@ BEGIN
     VALUES (p_scope, p_key, p_token, clock_timestamp(), clock_timestamp() + p_keep_ms * interval '1 millisecond')
     ON CONFLICT (scope, key) DO UPDATE SET token = excluded.token, done_at = excluded.done_at, keep_until = excluded.keep_until;
   END IF;
+
   RETURN coalesce((
     SELECT json_build_array(r.token, "pawl".milliseconds(clock_timestamp() - r.done_at))::text FROM "pawl".runs r
     WHERE r.scope = p_scope AND r.key = p_key AND r.keep_until > clock_timestamp()
@@ -315,21 +354,26 @@ BEGIN
 END
 $$;
 
--- Removes what an attempt left, and refuses its calls that are still in flight.
+-- Removes an attempt's hold and queue entry, and leaves a tombstone that rejects any of its calls
+-- that are still in flight.
 CREATE OR REPLACE FUNCTION "pawl".abandon_lock(p_scope text, p_key text, p_hold uuid, p_ttl_ms bigint) RETURNS text
 LANGUAGE plpgsql AS $$
 DECLARE
   v_lock CONSTANT "pawl".locks := "pawl".lock_row(p_scope, p_key);
   v_now CONSTANT timestamptz := clock_timestamp();
-  -- No call of the attempt is granted after its ttl. The ten minutes allow for clocks that differ.
+  -- No call of the attempt can be granted once its ttl has passed. The extra ten minutes allow for
+  -- clock differences.
   v_keep_until CONSTANT timestamptz := v_now + p_ttl_ms * interval '1 millisecond' + interval '10 minutes';
 BEGIN
-  -- The row is changed, so that a call with an older snapshot (repeatable read) fails instead of missing these changes.
+  -- Update the row, so that a call with an older snapshot (under REPEATABLE READ) fails instead of
+  -- missing these changes.
   UPDATE "pawl".locks l
   SET used_on = (v_now AT TIME ZONE 'UTC')::date, abandoned_until = greatest(l.abandoned_until, v_keep_until)
   WHERE l.id = v_lock.id;
+
   INSERT INTO "pawl".abandoned (hold, keep_until) VALUES (p_hold, v_keep_until)
   ON CONFLICT (hold) DO UPDATE SET keep_until = excluded.keep_until;
+
   DELETE FROM "pawl".waiters w WHERE w.lock_id = v_lock.id AND w.hold = p_hold;
   PERFORM "pawl".let_go(v_lock.id, p_hold);
   PERFORM "pawl".wake(v_lock.id, v_now);
@@ -337,9 +381,12 @@ BEGIN
 END
 $$;
 
--- Extends the holds of the heartbeat p_id. If that has expired or is stopped, or if its row is locked, the heartbeat p_next begins instead,
--- without holds. Answers [the heartbeat that beats, those of its holds that somebody waits for]. These are null if they are
--- too many for the server's buffer: it would send them before the commit, and might wait for a stopped sidecar with the row locked.
+-- Extends the heartbeat p_id, and with it all of its holds. If that heartbeat has expired, is
+-- stopped, or has a locked row, this starts the new heartbeat p_next instead, which has no holds.
+--
+-- Returns [the id of the live heartbeat, the ids of its holds that have waiters]. The list is null
+-- if it would not fit into the server's send buffer. The server would otherwise start sending it
+-- before the commit, and could block on a stopped sidecar with the row still locked.
 CREATE OR REPLACE FUNCTION "pawl".beat(p_id bigint, p_next bigint, p_ttl_ms bigint) RETURNS text
 LANGUAGE plpgsql AS $$
 DECLARE
@@ -354,19 +401,26 @@ BEGIN
     INSERT INTO "pawl".heartbeats (id, epoch, expires_at) VALUES (p_next, v_epoch.number, v_until) ON CONFLICT (id) DO NOTHING;
     RETURN json_build_array(p_next, '[]'::json)::text;
   END IF;
-  -- A subquery for each key with waiters, because the planner might otherwise read all keys.
+
+  -- Use one subquery for each key that has waiters, because the planner might otherwise scan all
+  -- keys.
   v_wanted := array_remove(ARRAY(
     SELECT (SELECT replace(l.hold::text, '-', '') FROM "pawl".locks l WHERE l.id = w.lock_id AND l.heartbeat = p_id)
     FROM "pawl".waiters w GROUP BY w.lock_id
   ), NULL);
+
   RETURN json_build_array(p_id, CASE WHEN cardinality(v_wanted) <= 200 THEN v_wanted END)::text;
 END
 $$;
 
--- Extends holds one by one, with an answer for each request: the hold's heartbeat and its oldest waiter, or an error: ended, locked
--- (another transaction has locked a row that it changes). It waits for no row. A request with `fresh` gets a new token.
+-- Extends a batch of holds row by row, and never waits for a locked row. A request with `fresh`
+-- also gets a new token. The result for each request is one of:
+-- * the hold's heartbeat and its oldest waiter
+-- * the error "ended", if the hold has expired or no longer exists
+-- * the error "locked", if another transaction has locked a row that the renewal must update
 --
--- An exclusive hold moves to next_heartbeat, if it has the heartbeat that the request names. So a late call moves nothing back.
+-- An exclusive hold only moves to next_heartbeat if it is still attached to the heartbeat that the
+-- request names, so a delayed call cannot move it back.
 CREATE OR REPLACE FUNCTION "pawl".renew_locks(p_scope text, p_requests json, p_longest_ms bigint) RETURNS text
 LANGUAGE plpgsql AS $$
 DECLARE
@@ -383,7 +437,7 @@ BEGIN
     FROM json_to_recordset(p_requests)
       x (key text, hold uuid, shared boolean, ttl_ms bigint, owner text, fresh boolean, heartbeat bigint, next_heartbeat bigint)
   LOOP
-    -- Shared holds lock their own rows, so that the calls of other holders do not keep them from being renewed.
+    -- A shared hold only locks its own row, so that other holders' calls cannot block its renewal.
     PERFORM WHERE ((r.fresh OR NOT r.shared) AND NOT EXISTS (SELECT FROM "pawl".locks l WHERE l.id = r.id FOR UPDATE SKIP LOCKED)
                    AND EXISTS (SELECT FROM "pawl".locks l WHERE l.id = r.id))
       OR (r.shared AND NOT EXISTS (SELECT FROM "pawl".sharers s WHERE (s.lock_id, s.hold) = (r.id, r.hold) FOR UPDATE SKIP LOCKED)
@@ -392,6 +446,7 @@ BEGIN
       v_answers := v_answers || '{"error":"locked"}'::text;
       CONTINUE;
     END IF;
+
     v_now := clock_timestamp();
     IF r.shared THEN
       UPDATE "pawl".sharers s SET expires_at = greatest(s.expires_at, v_now + r.ttl), owner = r.owner
@@ -407,6 +462,7 @@ BEGIN
       v_answers := v_answers || '{"error":"ended"}'::text;
       CONTINUE;
     END IF;
+
     v_token := NULL;
     IF r.fresh THEN
       UPDATE "pawl".locks l
@@ -414,15 +470,17 @@ BEGIN
       WHERE l.id = r.id RETURNING l.token INTO v_token;
       UPDATE "pawl".sharers s SET token = v_token WHERE s.lock_id = r.id AND s.hold = r.hold;
     END IF;
+
     v_answers := v_answers || json_build_object(
       'token', v_token, 'heartbeat', v_heartbeat,
       'wanted', CASE WHEN v_has_others THEN "pawl".wanted(r.id, r.hold, r.shared, v_now) END)::text;
   END LOOP;
+
   RETURN '[' || array_to_string(v_answers, ',') || ']';
 END
 $$;
 
--- Records the largest token that was presented for a key, and answers it.
+-- Records a token that was presented for a key, and returns the highest one presented so far.
 CREATE OR REPLACE FUNCTION "pawl".fence(p_scope text, p_key text, p_token bigint, OUT highest text)
 LANGUAGE plpgsql AS $$
 BEGIN

@@ -1,14 +1,19 @@
--- Pawl in Postgres: epochs. Version 1.
+-- Pawl's schema, version 1: epochs.
 --
--- A server that crashed, a standby that was promoted, and restored tables may lack grants whose holders still rely on them.
--- Each epoch has a canary in an unlogged table. The server empties that table after a crash or a promotion, and keeps it if it
--- is shut down cleanly. The first call that does not find the canary begins the next epoch: nothing is granted until every hold
--- has expired that may have been lost. Holds that still exist can be renewed and released as before.
+-- After a crash, the promotion of a standby, or a restore, the tables may be missing grants that
+-- their holders still rely on. To detect this, each epoch has a canary row in an unlogged table.
+-- The server empties that table after a crash or a promotion, but preserves it across a clean
+-- shutdown. The first call that finds the canary missing starts the next epoch. That epoch begins
+-- with a recovery pause: nothing is granted until every hold that may have been lost has expired.
+-- Holds that survived can still be renewed and released.
 --
--- A dump or a copy contains the canary too. So the epoch names the transaction that wrote it, which is that of the restore
--- afterwards (xmin), and the canary names its database, which a copy of the files does not change.
+-- A dump or a copy of the database includes the canary, so its presence is not enough. The epoch
+-- also records the transaction that wrote the canary (xmin), which changes when a dump is restored.
+-- The canary in turn records its cluster and database, which no longer match once the files are
+-- copied to another database.
 
--- Sets whether the commit of this transaction waits for the disk. Always true, so that it can be the condition of a call.
+-- Sets whether this transaction's commit waits for the disk. Always returns true, so that it can be
+-- used in the WHERE clause of a call.
 CREATE OR REPLACE FUNCTION "pawl".commit_as(p_durable boolean) RETURNS boolean
 LANGUAGE sql VOLATILE AS $$
   SELECT CASE WHEN NOT p_durable THEN set_config('synchronous_commit', 'off', true)
@@ -16,8 +21,9 @@ LANGUAGE sql VOLATILE AS $$
               ELSE '' END IS NOT NULL
 $$;
 
--- The cluster and the database that serve this connection. A server process has the same ones until it ends, so it caches
--- them, because the cluster's identifier is read from a file.
+-- Identifies the cluster and database of this connection. Reading the cluster's identifier requires
+-- a file access, so the result is cached in a setting. It cannot change during the life of a server
+-- process.
 CREATE OR REPLACE FUNCTION "pawl".system_id() RETURNS text
 LANGUAGE plpgsql AS $$
 DECLARE
@@ -28,34 +34,41 @@ BEGIN
     FROM pg_control_system() c, pg_database d WHERE d.datname = current_database();
     PERFORM set_config('pawl.system', v_system, false);
   END IF;
+
   RETURN v_system;
 END
 $$;
 
--- What a promotion or a restore changes, and a restart does not: the timeline, and the transaction that wrote the schema's
--- version. A dump without unlogged tables has no canary, so that the canary alone does not tell its restore from a crash.
+-- Returns a value that changes with a promotion or a restore, but not with a restart. It includes
+-- the timeline and the transaction that wrote the schema version. The canary alone is not enough: a
+-- dump may omit unlogged tables, and restoring such a dump would look like a crash.
 CREATE OR REPLACE FUNCTION "pawl".history() RETURNS text
 LANGUAGE plpgsql AS $$
 BEGIN
   RETURN concat_ws('/', "pawl".system_id(), left(pg_walfile_name(pg_current_wal_lsn()), 8),
                    (SELECT v.xmin FROM "pawl".schema_version v ORDER BY v.version LIMIT 1));
 EXCEPTION WHEN OTHERS THEN
-  -- On a server without such files every new epoch counts as a promotion, whose quiet time is longer.
+  -- If the server does not expose its WAL files, treat every new epoch as a promotion, which has
+  -- the longer recovery pause.
   RETURN concat_ws('/', "pawl".system_id(), md5(random()::text));
 END
 $$;
 
--- Until when a hold may last that was lost at this time with a promotion or a restore, if its policy allows this ttl.
+-- Returns the latest expiry of a hold that was lost in a promotion or restore at p_replaced_at, if
+-- its policy allows a ttl of p_ttl_ms.
 --
--- A sidecar may use the former server until it notices the replacement. It checks every 30 s, and a check may fail once.
+-- The extra 45 s cover sidecars that keep using the former server until they detect the
+-- replacement. They check every 30 s, and one check may fail.
 CREATE OR REPLACE FUNCTION "pawl".lost_until(p_replaced_at timestamptz, p_ttl_ms bigint) RETURNS timestamptz
 LANGUAGE sql STABLE AS $$ SELECT p_replaced_at + interval '45 s' + p_ttl_ms * interval '1 millisecond' $$;
 
--- Begins the next epoch if the canary of this one is missing, and records the longest ttls before their first use.
+-- Starts the next epoch if the current canary is missing, and records a new longest ttl before it
+-- is first used.
 --
--- The longest granted ttl is recorded durably. So after a crash it tells when all lost holds have expired. A promoted
--- standby or a restored dump may lack that record too. Then the longest ttl that a policy allows counts, which is recorded
--- when a sidecar connects, also during the quiet time.
+-- The longest granted ttl is recorded durably, so after a crash it determines when all lost holds
+-- have expired. A promoted standby or a restored dump may be missing that record too. In that case
+-- the longest ttl that any policy allows is used instead. Sidecars record it when they connect,
+-- even during the recovery pause.
 CREATE OR REPLACE FUNCTION "pawl".change_epoch(p_ttl_ms bigint, p_allowed_ms bigint) RETURNS "pawl".epochs
 LANGUAGE plpgsql AS $$
 DECLARE
@@ -67,6 +80,7 @@ BEGIN
   PERFORM "pawl".commit_as(true);
   SELECT e.* INTO STRICT v_epoch FROM "pawl".epochs e FOR UPDATE;
   v_now := clock_timestamp();
+
   IF NOT EXISTS (SELECT FROM "pawl".canaries m WHERE m.xmin = v_epoch.canary AND m.system = v_system) THEN
     IF v_history <> v_epoch.history THEN
       v_epoch.replaced_at := v_now;
@@ -79,12 +93,14 @@ BEGIN
     DELETE FROM "pawl".canaries;
     INSERT INTO "pawl".canaries (system) VALUES (v_system) RETURNING xmin INTO v_epoch.canary;
   END IF;
+
   v_epoch.served_ms := greatest(v_epoch.served_ms, p_ttl_ms);
   v_epoch.allowed_ms := greatest(v_epoch.allowed_ms, p_allowed_ms);
   IF v_epoch.quiet_until > v_now THEN
     v_epoch.quiet_until := greatest(v_epoch.quiet_until, "pawl".lost_until(v_epoch.replaced_at, greatest(
       v_epoch.served_ms, v_epoch.served_before_ms, v_epoch.allowed_ms, v_epoch.allowed_before_ms)));
   END IF;
+
   UPDATE "pawl".epochs e
   SET canary = v_epoch.canary, number = v_epoch.number, history = v_epoch.history, quiet_until = v_epoch.quiet_until,
       replaced_at = v_epoch.replaced_at, served_ms = v_epoch.served_ms, allowed_ms = v_epoch.allowed_ms
@@ -93,14 +109,17 @@ BEGIN
 END
 $$;
 
--- Returns the epoch for a call with this ttl. Must be called before any other row is locked, because it may change the epoch.
+-- Returns the epoch for a call with the given ttl. This may lock and update the epoch's row, so it
+-- must be called before any other row is locked.
 --
--- The one exception is acquire_free, which has locked the row of its key if that is not free. If a purge resets the longest
--- ttl at that moment, once a day, another call for the key may wait in the other order. Then the server ends one of the two
--- after deadlock_timeout, without an effect.
+-- The only exception is after acquire_free, which leaves the key's row locked if the key is not
+-- free. If the daily purge resets the longest ttl at just that moment, another call for the same
+-- key may lock the two rows in the opposite order. The server then aborts one of the two calls
+-- after deadlock_timeout, and that call has no effect.
 --
--- The quiet time for the caller also counts the longest ttl of its own policy (the setting pawl.max_ttl), because no sidecar
--- of that policy may have connected during the quiet time for all.
+-- The returned recovery pause also covers the maximum ttl of the caller's own policy (the setting
+-- pawl.max_ttl), because it is possible that no sidecar of that policy connected during the global
+-- pause.
 CREATE OR REPLACE FUNCTION "pawl".enter_epoch(p_ttl_ms bigint) RETURNS "pawl".epochs
 LANGUAGE plpgsql AS $$
 DECLARE
@@ -111,17 +130,19 @@ BEGIN
     SELECT m.xmin FROM "pawl".canaries m
     WHERE m.system = coalesce(nullif(current_setting('pawl.system', true), ''), "pawl".system_id()) LIMIT 1
   );
+
   IF NOT FOUND OR v_epoch.served_ms < p_ttl_ms THEN
     v_epoch := "pawl".change_epoch(p_ttl_ms, 0);
   END IF;
+
   v_epoch.quiet_until := greatest(v_epoch.quiet_until, "pawl".lost_until(
     v_epoch.replaced_at, nullif(current_setting('pawl.max_ttl', true), '')::bigint));
   RETURN v_epoch;
 END
 $$;
 
--- The next token of a key. The first one in an epoch is 4 million larger, which is more than the grants of one key that
--- may have been lost with the epoch before.
+-- Returns the next token of a key. The first token in a new epoch skips ahead by about 4 million,
+-- which is more than the number of grants of one key that the previous epoch can have lost.
 CREATE OR REPLACE FUNCTION "pawl".next_token(p_last bigint, p_last_epoch integer, p_epoch integer, p_now_us bigint)
 RETURNS bigint LANGUAGE sql IMMUTABLE AS $$
   SELECT CASE WHEN p_last_epoch = p_epoch THEN greatest(p_last + 1, p_now_us / 1000)

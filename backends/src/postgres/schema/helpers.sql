@@ -1,34 +1,38 @@
--- Pawl in Postgres: functions that the calls share. Version 1.
+-- Pawl's schema, version 1: helper functions.
 --
--- The server inlines a function in SQL only if its body is not more volatile than declared, and only if it is not strict
--- where its body is not. It plans every other such function again in each transaction, which takes longer than the call.
+-- The server only inlines a SQL function if its body is no more volatile than declared, and if the
+-- function is not declared STRICT while its body is not strict. Any other SQL function is planned
+-- again in every transaction, which takes longer than the call itself.
 
--- date_part is faster than extract, which computes with decimal numbers.
+-- Converts a timestamp to microseconds since the Unix epoch. It uses date_part because extract
+-- computes with numeric values, which is slower.
 CREATE OR REPLACE FUNCTION "pawl".microseconds(p_at timestamptz) RETURNS bigint
 LANGUAGE sql STABLE STRICT AS $$ SELECT (date_part('epoch', p_at) * 1000000)::bigint $$;
 
+-- Converts an interval to milliseconds, rounding up. A negative interval becomes 0.
 CREATE OR REPLACE FUNCTION "pawl".milliseconds(p_span interval) RETURNS bigint
 LANGUAGE sql IMMUTABLE AS $$
   SELECT CASE WHEN p_span < interval '0' THEN 0 ELSE ceil(date_part('epoch', p_span) * 1000)::bigint END
 $$;
 
--- The id of a key's row: a hash of schema, scope and key.
+-- Returns the id of a key's row, which is a hash of the schema, scope and key.
 CREATE OR REPLACE FUNCTION "pawl".hash_key(p_scope text, p_key text) RETURNS bigint
 LANGUAGE sql IMMUTABLE AS $$ SELECT hashtextextended('"pawl"' || chr(10) || p_scope || chr(10) || p_key, 0) $$;
 
--- When an exclusive hold ends, unless it is renewed.
+-- Returns when an exclusive hold expires, taking its heartbeat into account.
 CREATE OR REPLACE FUNCTION "pawl".ends_at(p_expires_at timestamptz, p_heartbeat bigint) RETURNS timestamptz
 LANGUAGE plpgsql STABLE AS $$
 BEGIN
   IF p_heartbeat IS NULL THEN
     RETURN p_expires_at;
   END IF;
+
   RETURN greatest(p_expires_at, (SELECT p.expires_at FROM "pawl".heartbeats p WHERE p.id = p_heartbeat));
 END
 $$;
 
--- Locks the key's row until the end of the transaction, and creates it if it is missing. It is another key's row if both
--- have the same hash.
+-- Locks the key's row until the end of the transaction, and creates the row if it is missing. In
+-- case of a hash collision, the returned row belongs to a different key.
 CREATE OR REPLACE FUNCTION "pawl".lock_row(p_scope text, p_key text) RETURNS "pawl".locks
 LANGUAGE plpgsql AS $$
 DECLARE
@@ -42,11 +46,12 @@ BEGIN
       ON CONFLICT (id) DO NOTHING RETURNING l.* INTO v_lock;
     EXIT WHEN FOUND;
   END LOOP;
+
   RETURN v_lock;
 END
 $$;
 
--- The oldest waiter that a hold blocks: [is_shared, age_ms].
+-- Returns the oldest waiter that a hold blocks, as [is_shared, age_ms].
 CREATE OR REPLACE FUNCTION "pawl".wanted(p_id bigint, p_hold uuid, p_shared boolean, p_now timestamptz) RETURNS json
 LANGUAGE plpgsql STABLE AS $$
 BEGIN
@@ -58,7 +63,7 @@ BEGIN
 END
 $$;
 
--- A holder as answers show it; null without an owner.
+-- Encodes a holder for a response. Returns null if there is no owner.
 CREATE OR REPLACE FUNCTION "pawl".holder(
   p_owner text, p_shared boolean, p_token bigint, p_held_for interval, p_left interval, p_idle boolean
 ) RETURNS json LANGUAGE sql STABLE AS $$
@@ -80,6 +85,7 @@ BEGIN
   IF NOT FOUND THEN
     RETURN;
   END IF;
+
   FOR v_waiter IN
     SELECT w.* FROM "pawl".waiters w
     WHERE w.lock_id = p_id AND w.keep_until > p_now ORDER BY w.since, w.hold LIMIT 100
@@ -92,7 +98,7 @@ BEGIN
 END
 $$;
 
--- Notifies the sidecars whose holds block a waiter.
+-- Notifies the sidecars whose holds block a new waiter that their key is wanted.
 CREATE OR REPLACE FUNCTION "pawl".ask_holders(
   p_lock "pawl".locks, p_shared boolean, p_age_ms bigint, p_channel text, p_now timestamptz
 ) RETURNS void LANGUAGE plpgsql AS $$
@@ -109,7 +115,7 @@ BEGIN
 END
 $$;
 
--- All holds, for administrators.
+-- Lists all current holds, for administrators.
 CREATE OR REPLACE VIEW "pawl".holds AS
 SELECT h.* FROM (
   SELECT l.scope, l.key, false AS is_shared, l.owner, l.token, l.since, "pawl".ends_at(l.expires_at, l.heartbeat) AS expires_at,
@@ -120,8 +126,9 @@ SELECT h.* FROM (
   FROM "pawl".sharers s JOIN "pawl".locks l ON l.id = s.lock_id
 ) h WHERE h.expires_at > clock_timestamp();
 
--- A beat does not read the rows of its holds. So if an administrator deletes one, its heartbeat stops, and its sidecar renews them
--- one by one. Without a row (TRUNCATE) all heartbeats stop.
+-- A beat does not read the rows of its holds, so it would not notice if an administrator deleted
+-- one. This trigger therefore stops the deleted hold's heartbeat, which makes the sidecar renew its
+-- holds individually. TRUNCATE provides no row, so it stops all heartbeats.
 CREATE OR REPLACE FUNCTION "pawl".stop_heartbeat() RETURNS trigger
 LANGUAGE plpgsql AS $$
 BEGIN
@@ -132,7 +139,7 @@ $$;
 
 DO $$
 BEGIN
-  -- They are not replaced, because that would lock the table against all calls.
+  -- Existing triggers are not replaced, because that would lock the table and block all calls.
   IF NOT EXISTS (SELECT FROM pg_trigger t WHERE t.tgrelid = '"pawl".locks'::regclass AND t.tgname = 'deleted') THEN
     CREATE TRIGGER deleted AFTER DELETE ON "pawl".locks FOR EACH ROW WHEN (OLD.heartbeat IS NOT NULL)
     EXECUTE FUNCTION "pawl".stop_heartbeat();

@@ -1,12 +1,15 @@
--- Pawl in Postgres 12 or later: tables. Version 1.
+-- Pawl's schema for Postgres 12 or later, version 1: tables.
 --
--- The files tables, epochs, helpers, calls and upkeep are run in this order, in one transaction, by a
--- sidecar whose role may create the schema, or once by a database administrator; they can be run again. To use another
--- schema than "pawl", replace "pawl" with its quoted name everywhere.
+-- Run tables.sql, epochs.sql, helpers.sql, calls.sql and upkeep.sql in this order, in a single
+-- transaction. A sidecar does this itself if its role may create the schema. Otherwise a database
+-- administrator has to do it once. Running the files again is harmless.
+--
+-- To use a different schema, replace every occurrence of "pawl" with its quoted name.
 
 DO $$
 BEGIN
-  -- CREATE SCHEMA IF NOT EXISTS needs the permission to create schemas even if the schema exists.
+  -- CREATE SCHEMA IF NOT EXISTS would require the privilege to create schemas even if this one
+  -- already exists.
   IF to_regnamespace('"pawl"') IS NULL THEN
     CREATE SCHEMA "pawl";
   END IF;
@@ -26,49 +29,57 @@ BEGIN
 END
 $$;
 
--- One row for each key that was used since yesterday, with its exclusive hold. The hold lasts until its sidecar releases it
--- or the server's clock reaches its end (ends_at), even if its session ends before. Every call that changes holds or waiters of
--- a key locks this row first, so that these calls run one after another.
+-- One row for each key that was used today or yesterday, including the key's exclusive hold. The
+-- hold lasts until its sidecar releases it or it expires by the server's clock (see ends_at), even
+-- if its session is closed earlier. Every call that changes a key's holds or waiters locks this row
+-- first, which serializes those calls.
 CREATE TABLE IF NOT EXISTS "pawl".locks (
-  -- A hash of schema, scope and key. Two keys with one hash are refused.
+  -- A hash of the schema, scope and key. A key that collides with another one is rejected.
   id bigint PRIMARY KEY,
   scope text NOT NULL,
   key text NOT NULL,
-  -- The last token that was granted, exclusive or shared, the one before it, and the last one's epoch.
+  -- The token of the latest grant (exclusive or shared), the previous token, and the epoch of the
+  -- latest grant.
   token bigint NOT NULL DEFAULT 0,
   token_before bigint,
   epoch integer NOT NULL DEFAULT 1,
-  -- The exclusive hold; null after its release. An expired hold is kept until the next grant, because it shows when its
-  -- holder was lost. All its bits are zero after a release within its minHold.
+  -- The id of the exclusive hold, or null once it is released. An expired hold stays here until the
+  -- next grant, because the lock delay counts from its expiry. The nil UUID means that the hold was
+  -- released early and its minHold keeps the key closed.
   hold uuid,
   owner text,
+  -- The notification channel of the holder's sidecar.
   channel text,
   since timestamptz,
   expires_at timestamptz,
-  -- The heartbeat that extends the hold beyond expires_at, from its first renewal on.
+  -- The heartbeat that extends the hold beyond expires_at. The first renewal sets it.
   heartbeat bigint,
-  -- Whether its sidecar may keep the hold without a lease.
+  -- Whether the sidecar may retain the hold while it has no lease.
   may_idle boolean NOT NULL DEFAULT false,
-  -- False only if the key has neither places in the queue nor shared holds, and until when calls of an abandoned attempt may
-  -- arrive. A call that finds nothing else here needs no other table.
+  -- False only if the key has no queue entries and no shared holds. If it is false and
+  -- abandoned_until has passed, a call does not need to read any other table for this key.
   has_others boolean NOT NULL DEFAULT false,
+  -- The time until which calls of an abandoned attempt may still arrive.
   abandoned_until timestamptz NOT NULL DEFAULT '-infinity',
-  -- Only the day, because an indexed column that changes at every grant would prevent HOT updates.
+  -- The day of the last use. It is not more precise, because an indexed column that changed with
+  -- every grant would prevent HOT updates.
   used_on date NOT NULL DEFAULT (clock_timestamp() AT TIME ZONE 'UTC')::date
 ) WITH (fillfactor = 70, autovacuum_vacuum_scale_factor = 0.05);
 CREATE INDEX IF NOT EXISTS locks_used_on ON "pawl".locks (used_on);
 
--- The heartbeat of a sidecar, one for each ttl. A beat extends all exclusive holds that refer to it.
+-- Each sidecar has one heartbeat for each ttl. A beat extends all exclusive holds that refer to the
+-- heartbeat.
 CREATE TABLE IF NOT EXISTS "pawl".heartbeats (
   id bigint PRIMARY KEY,
-  -- It beats in this epoch alone, because another one may lack some of its holds.
+  -- The heartbeat can only be extended in this epoch, because some of its holds may be missing in a
+  -- later one.
   epoch integer NOT NULL,
   expires_at timestamptz NOT NULL,
-  -- It never beats again, because one of its holds was taken or deleted.
+  -- Set when one of its holds was taken over or deleted. A stopped heartbeat never beats again.
   is_stopped boolean NOT NULL DEFAULT false
 ) WITH (fillfactor = 70, autovacuum_vacuum_scale_factor = 0.05);
 
--- Holds in shared mode.
+-- Shared holds.
 CREATE TABLE IF NOT EXISTS "pawl".sharers (
   lock_id bigint NOT NULL,
   hold uuid NOT NULL,
@@ -80,7 +91,8 @@ CREATE TABLE IF NOT EXISTS "pawl".sharers (
   PRIMARY KEY (lock_id, hold)
 ) WITH (fillfactor = 70, autovacuum_vacuum_scale_factor = 0.05);
 
--- Places in the queue. The table is unlogged, because after a crash the waiters ask again, with their age.
+-- Queue entries. The table can be unlogged, because waiters repeat their requests after a crash,
+-- and each request includes the waiter's age.
 CREATE UNLOGGED TABLE IF NOT EXISTS "pawl".waiters (
   lock_id bigint NOT NULL,
   hold uuid NOT NULL,
@@ -92,14 +104,15 @@ CREATE UNLOGGED TABLE IF NOT EXISTS "pawl".waiters (
 ) WITH (autovacuum_vacuum_scale_factor = 0.05);
 CREATE INDEX IF NOT EXISTS waiters_keep_until ON "pawl".waiters (keep_until);
 
--- Abandoned attempts. A call of such an attempt that is still in flight is refused when it arrives.
+-- Tombstones of abandoned attempts. If a call of such an attempt is still in flight, it is rejected
+-- when it arrives.
 CREATE TABLE IF NOT EXISTS "pawl".abandoned (
   hold uuid PRIMARY KEY,
   keep_until timestamptz NOT NULL
 );
 CREATE INDEX IF NOT EXISTS abandoned_keep_until ON "pawl".abandoned (keep_until);
 
--- The largest token that was presented for each key.
+-- The highest fencing token that has been presented for each key.
 CREATE TABLE IF NOT EXISTS "pawl".fences (
   scope text NOT NULL,
   key text NOT NULL,
@@ -109,7 +122,7 @@ CREATE TABLE IF NOT EXISTS "pawl".fences (
 ) WITH (fillfactor = 70, autovacuum_vacuum_scale_factor = 0.05);
 CREATE INDEX IF NOT EXISTS fences_used_on ON "pawl".fences (used_on);
 
--- The marks of runs that are done.
+-- The marks of `once` runs that have succeeded.
 CREATE TABLE IF NOT EXISTS "pawl".runs (
   scope text NOT NULL,
   key text NOT NULL,
@@ -120,19 +133,22 @@ CREATE TABLE IF NOT EXISTS "pawl".runs (
 );
 CREATE INDEX IF NOT EXISTS runs_keep_until ON "pawl".runs (keep_until);
 
--- The current epoch, in one row. An epoch ends when the server may have lost commits: see epochs.sql.
+-- A single row that describes the current epoch. An epoch ends when the server may have lost
+-- commits (see epochs.sql).
 CREATE TABLE IF NOT EXISTS "pawl".epochs (
   is_only boolean PRIMARY KEY DEFAULT true CHECK (is_only),
-  -- The transaction that wrote the epoch's canary.
+  -- The id of the transaction that wrote this epoch's canary.
   canary xid NOT NULL,
   number integer NOT NULL,
-  -- What a promotion or a restore changes, and a restart does not.
+  -- A value that changes with a promotion or a restore, but not with a restart (see the function
+  -- history).
   history text NOT NULL,
-  -- The end of the quiet time.
+  -- The end of the recovery pause, during which nothing is granted.
   quiet_until timestamptz NOT NULL,
-  -- When the last promotion or restore was noticed.
+  -- When the last promotion or restore was detected.
   replaced_at timestamptz NOT NULL DEFAULT '-infinity',
-  -- The longest ttl that was requested, and the longest that a policy allows: since turned_at, and before it.
+  -- The longest ttl that was requested (served) and the longest that any policy allows (allowed),
+  -- both since turned_at and in the period before it.
   served_ms bigint NOT NULL DEFAULT 0,
   served_before_ms bigint NOT NULL DEFAULT 0,
   allowed_ms bigint NOT NULL DEFAULT 0,
@@ -140,8 +156,9 @@ CREATE TABLE IF NOT EXISTS "pawl".epochs (
   turned_at timestamptz NOT NULL DEFAULT clock_timestamp()
 );
 
--- The canary of the current epoch. Crash recovery and promotion empty this table, because it is not logged. A clean shutdown
--- keeps it. A restore writes the row in another transaction than the epoch names, and may leave a second row.
+-- The canary of the current epoch. The table is unlogged, so crash recovery and promotion empty it,
+-- while a clean shutdown preserves it. A restore writes the row in a different transaction from the
+-- one that the epoch refers to, and may leave a second row.
 CREATE UNLOGGED TABLE IF NOT EXISTS "pawl".canaries (
   is_only boolean PRIMARY KEY DEFAULT true CHECK (is_only),
   system text NOT NULL

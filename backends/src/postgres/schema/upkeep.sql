@@ -1,9 +1,11 @@
--- Pawl in Postgres: connections, inspection, and the removal of old rows. Version 1.
+-- Pawl's schema, version 1: connection setup, inspection, and the purging of old rows.
 
--- Records the longest ttl that a policy allows. It is the first call of a connection, so that a new epoch begins as early as
--- possible. Answers [the rest of the quiet time in milliseconds, when the tables were created].
+-- Records the maximum ttl that a policy allows. This is the first call on every connection, so that
+-- a new epoch starts as early as possible. Returns [the remaining recovery pause in milliseconds,
+-- the creation time of the tables in microseconds].
 --
--- If the caller has used tables of another time (p_made_us), they were dropped, and the epoch of these ends as by a restore.
+-- p_made_us is the creation time of the tables that the caller used before. If it differs, those
+-- tables were dropped, and the first epoch of the new tables ends as if they had been restored.
 CREATE OR REPLACE FUNCTION "pawl".allow_ttl(p_max_ttl_ms bigint, p_made_us bigint) RETURNS text
 LANGUAGE plpgsql AS $$
 DECLARE
@@ -12,16 +14,19 @@ DECLARE
 BEGIN
   UPDATE "pawl".epochs e SET canary = '0', history = 'dropped'
   WHERE p_made_us <> "pawl".microseconds(v_made_at) AND e.number = 1;
+
   v_epoch := "pawl".enter_epoch(0);
   IF v_epoch.allowed_ms < p_max_ttl_ms THEN
     v_epoch := "pawl".change_epoch(0, p_max_ttl_ms);
   END IF;
+
   RETURN json_build_array("pawl".milliseconds(v_epoch.quiet_until - clock_timestamp()), "pawl".microseconds(v_made_at))::text;
 END
 $$;
 
--- Shows holds in pg_locks, in mode Advisory: releases the advisory locks of some, and tries to take those of others. Answers for
--- each request whether it succeeded. The two numbers of such a lock are the hashes of the schema and of the key.
+-- Mirrors holds in pg_locks in Advisory mode. Each request either tries to take an advisory lock or
+-- releases one, and the result says for each whether it succeeded. The two keys of such a lock are
+-- the hash of the schema and the hash of the scope and key.
 CREATE OR REPLACE FUNCTION "pawl".show_holds(p_scope text, p_requests json) RETURNS text
 LANGUAGE plpgsql AS $$
 BEGIN
@@ -36,7 +41,7 @@ BEGIN
 END
 $$;
 
--- Answers [the number of sidecars that wait for a key, its holders].
+-- Returns [the number of sidecars that are waiting for a key, the key's holders].
 CREATE OR REPLACE FUNCTION "pawl".inspect(p_scope text, p_key text) RETURNS text
 LANGUAGE plpgsql AS $$
 DECLARE
@@ -50,10 +55,11 @@ BEGIN
 END
 $$;
 
--- Deletes at most p_most unused rows from each table, and answers the largest number that was deleted from one table.
+-- Deletes at most p_most unused rows from each table. Returns the largest number of rows deleted
+-- from any one table.
 --
--- A key's row can be deleted if it was not used since yesterday and the server's clock has passed its token, because the
--- next token is never below the clock.
+-- A key's row can be deleted if it was last used before yesterday and the server's clock has passed
+-- its token. Tokens still increase after that, because a new token is never below the clock.
 CREATE OR REPLACE FUNCTION "pawl".purge(p_most bigint) RETURNS text
 LANGUAGE plpgsql AS $$
 DECLARE
@@ -62,30 +68,38 @@ DECLARE
   v_today CONSTANT date := (v_now AT TIME ZONE 'UTC')::date;
   v_rows bigint;
 BEGIN
-  -- The longest ttls are those of today and yesterday, so that a policy that once allowed an hour does not count forever.
-  -- This row is locked first, as in change_epoch. All others are skipped if they are locked.
+  -- Only remember the longest ttls of today and yesterday, so that a policy that once allowed an
+  -- hour does not prolong recovery pauses forever. As in change_epoch, the epoch's row is locked
+  -- first. All other rows are skipped if they are locked.
   UPDATE "pawl".epochs e
   SET served_before_ms = e.served_ms, served_ms = 0, allowed_before_ms = e.allowed_ms, allowed_ms = 0, turned_at = v_now
   WHERE e.turned_at < v_now - interval '1 day';
+
   DELETE FROM "pawl".waiters WHERE ctid = ANY (ARRAY(
     SELECT w.ctid FROM "pawl".waiters w WHERE w.keep_until <= v_now LIMIT p_most FOR UPDATE SKIP LOCKED));
   GET DIAGNOSTICS v_deleted = ROW_COUNT;
+
   DELETE FROM "pawl".abandoned WHERE ctid = ANY (ARRAY(
     SELECT a.ctid FROM "pawl".abandoned a WHERE a.keep_until <= v_now LIMIT p_most FOR UPDATE SKIP LOCKED));
   GET DIAGNOSTICS v_rows = ROW_COUNT;
   v_deleted := greatest(v_deleted, v_rows);
-  -- An expired heartbeat shows when its holders were lost, so it outlasts the longest lock delay.
+
+  -- The lock delay counts from a heartbeat's expiry, so an expired heartbeat is kept for longer
+  -- than the maximum lock delay.
   DELETE FROM "pawl".heartbeats WHERE ctid = ANY (ARRAY(
     SELECT p.ctid FROM "pawl".heartbeats p WHERE p.expires_at <= v_now - interval '15 minutes' LIMIT p_most FOR UPDATE SKIP LOCKED));
   GET DIAGNOSTICS v_rows = ROW_COUNT;
   v_deleted := greatest(v_deleted, v_rows);
-  -- An expired shared hold shows when its holder was lost, so it is kept as long as its key's row.
+
+  -- The lock delay also counts from the expiry of a shared hold, so that is kept as long as its
+  -- key's row.
   DELETE FROM "pawl".sharers WHERE ctid = ANY (ARRAY(
     SELECT s.ctid FROM "pawl".locks l JOIN "pawl".sharers s ON s.lock_id = l.id
     WHERE l.used_on < v_today - 1 AND s.expires_at <= v_now - interval '1 day'
     LIMIT p_most FOR UPDATE OF s SKIP LOCKED));
   GET DIAGNOSTICS v_rows = ROW_COUNT;
   v_deleted := greatest(v_deleted, v_rows);
+
   DELETE FROM "pawl".locks WHERE ctid = ANY (ARRAY(
     SELECT l.ctid FROM "pawl".locks l
     WHERE l.used_on < v_today - 1 AND l.token < "pawl".microseconds(v_now) / 1000
@@ -95,21 +109,28 @@ BEGIN
     LIMIT p_most FOR UPDATE SKIP LOCKED));
   GET DIAGNOSTICS v_rows = ROW_COUNT;
   v_deleted := greatest(v_deleted, v_rows);
+
   DELETE FROM "pawl".runs WHERE ctid = ANY (ARRAY(
     SELECT r.ctid FROM "pawl".runs r WHERE r.keep_until <= v_now LIMIT p_most FOR UPDATE SKIP LOCKED));
   GET DIAGNOSTICS v_rows = ROW_COUNT;
   v_deleted := greatest(v_deleted, v_rows);
+
   DELETE FROM "pawl".fences WHERE ctid = ANY (ARRAY(
     SELECT f.ctid FROM "pawl".fences f WHERE f.used_on < v_today - 30 LIMIT p_most FOR UPDATE SKIP LOCKED));
   GET DIAGNOSTICS v_rows = ROW_COUNT;
+
   RETURN greatest(v_deleted, v_rows)::text;
 END
 $$;
 
 INSERT INTO "pawl".schema_version (version) VALUES (1) ON CONFLICT (version) DO NOTHING;
 
--- Nothing can have been lost before the first epoch, unless the tables were dropped: then a sidecar says so (pawl.was_used), or
--- pg_locks still shows holds, and the epoch is one that has ended. It names the version's row, which is written before it.
+-- Create the first epoch. It refers to the row in schema_version, which must therefore be written
+-- first.
+--
+-- No holds can have been lost before the first epoch, unless earlier tables were dropped. That is
+-- the case if the sidecar says so (pawl.was_used), or if pg_locks still lists holds. The epoch is
+-- then created without a valid canary, so that the first call starts a recovery pause.
 WITH canary AS (
   INSERT INTO "pawl".canaries (system) SELECT "pawl".system_id() WHERE NOT EXISTS (SELECT FROM "pawl".epochs) RETURNING xmin
 ), was AS (

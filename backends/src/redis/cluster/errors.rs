@@ -1,4 +1,4 @@
-//! Errors that only the nodes of a cluster answer.
+//! The errors that only cluster nodes return.
 
 use std::error::Error as _;
 
@@ -9,14 +9,15 @@ use pawl_lock::{
 };
 use redis::RedisError;
 
-/// Where a call has to go instead.
+/// A node's response to a call for a hash slot that it cannot serve.
 pub(super) enum Redirect {
-    /// To this node from now on.
+    /// The node with this address now serves the slot.
     Moved(String),
-    /// The slot is on its way to another node.
+    /// The slot is being migrated to another node.
     Moving,
 }
 
+/// Returns the redirect that caused an error, if any.
 pub(super) fn redirect(error: &BackendError) -> Option<Redirect> {
     let error = error.source()?.downcast_ref::<RedisError>()?;
     match error.code()? {
@@ -28,12 +29,13 @@ pub(super) fn redirect(error: &BackendError) -> Option<Redirect> {
     }
 }
 
-/// The meaning of an error of `CLUSTER SLOTS`.
+/// Turns an error of `CLUSTER SLOTS` into a configuration error if its cause is known.
 pub(super) fn refused(error: BackendError, address: &str) -> BackendError {
     let source = error
         .source()
         .and_then(|source| source.downcast_ref::<RedisError>());
     let Some(source) = source else { return error };
+
     let (reason, message) = if source.code() == Some("NOPERM") {
         let message = format!(
             "the node {address} of the Redis Cluster denies the user `CLUSTER SLOTS`: grant it +cluster|slots"
@@ -47,5 +49,6 @@ pub(super) fn refused(error: BackendError, address: &str) -> BackendError {
     } else {
         return error;
     };
+
     BackendError::new(ErrorCategory::Config, CallOutcome::NotApplied, message).with_reason(reason)
 }

@@ -1,4 +1,4 @@
-//! Who serves which slot.
+//! The map from hash slots to the primaries that serve them.
 
 use std::collections::HashMap;
 
@@ -6,14 +6,14 @@ use redis::Value;
 
 use crate::redis::slot::SLOTS;
 
-/// Slots from and to, both included, and the address of the primary that serves them.
+/// Inclusive ranges of hash slots, each with the address of the primary that serves it.
 pub(super) type Ranges = Vec<((u16, u16), String)>;
 
-/// Who serves which slot.
+/// Maps each hash slot to the node that serves it.
 pub(super) struct Map<T> {
-    /// For each slot the number of its owner, or none.
+    /// For each slot, the index of its owner in `indexed_nodes`, if known.
     owners: Vec<Option<u16>>,
-    /// The owners by number. One that lost all of its slots stays until the next map.
+    /// A node that has lost all its slots stays here until the map is replaced.
     numbered: Vec<T>,
     nodes: HashMap<String, T>,
 }
@@ -29,51 +29,57 @@ impl<T> Default for Map<T> {
 }
 
 impl<T: Clone> Map<T> {
-    /// A map from what a node answered. `nodes` has each address of it.
+    /// Builds a map from a `CLUSTER SLOTS` response. `nodes` should contain every address in
+    /// `ranges`.
     pub(super) fn new(ranges: &Ranges, nodes: HashMap<String, T>) -> Self {
         let mut map = Self {
             owners: vec![None; SLOTS.into()],
             numbered: Vec::new(),
             nodes,
         };
+
         for ((from, to), address) in ranges {
             let Some(node) = map.nodes.get(address) else {
                 continue;
             };
+
             let number = u16::try_from(map.numbered.len()).ok();
             map.numbered.push(node.clone());
             for slot in *from..=*to {
                 map.owners[usize::from(slot)] = number;
             }
         }
+
         map
     }
 
-    /// The nodes by their addresses.
+    /// Returns the nodes by address.
     pub(super) const fn nodes(&self) -> &HashMap<String, T> {
         &self.nodes
     }
 
-    /// The node that serves a slot.
+    /// Returns the node that serves a slot, if it is known.
     pub(super) fn owner(&self, slot: u16) -> Option<T> {
         let number = (*self.owners.get(usize::from(slot))?)?;
         self.numbered.get(usize::from(number)).cloned()
     }
 
-    /// Gives one slot to another node.
+    /// Assigns one slot to another node.
     pub(super) fn assign(&mut self, slot: u16, address: &str, node: T) {
         if self.owners.is_empty() {
             self.owners = vec![None; SLOTS.into()];
         }
+
         let number = u16::try_from(self.numbered.len()).ok();
-        // At the end of the numbers the slot has no owner, and the next call asks for the whole map.
+        // If the index overflows, the slot has no owner, and the next call refreshes the whole map.
         self.owners[usize::from(slot)] = number;
         self.numbered.push(node.clone());
         self.nodes.insert(address.to_owned(), node);
     }
 }
 
-/// Reads the answer of `CLUSTER SLOTS` from the node at `asked`. A node that does not know its own address gives none.
+/// Parses the response to `CLUSTER SLOTS`. A node that does not know its own address reports no
+/// host, so the host of `queried_address` is used instead.
 pub(super) fn read(answer: &Value, asked: &str) -> Option<Ranges> {
     let Value::Array(ranges) = answer else {
         return None;
@@ -94,7 +100,9 @@ fn read_range(range: &Value, asked: &str) -> Option<((u16, u16), String)> {
     let [host, Value::Int(port), ..] = &primary[..] else {
         return None;
     };
-    let slots = (u16::try_from(*from).ok()?, u16::try_from(*to).ok()?);
+
+    let from = u16::try_from(*from).ok()?;
+    let to = u16::try_from(*to).ok()?;
     let host = match host {
         Value::BulkString(host) => std::str::from_utf8(host).ok()?,
         Value::Nil => "",
@@ -105,7 +113,8 @@ fn read_range(range: &Value, asked: &str) -> Option<((u16, u16), String)> {
         host if host.contains(':') => format!("[{host}]"),
         host => host.to_owned(),
     };
-    (slots.0 <= slots.1 && slots.1 < SLOTS).then(|| (slots, format!("{host}:{port}")))
+
+    (from <= to && to < SLOTS).then(|| ((from, to), format!("{host}:{port}")))
 }
 
 #[cfg(test)]
@@ -132,12 +141,15 @@ mod tests {
             .iter()
             .map(|(_, address)| (address.clone(), address.clone()));
         let mut map = Map::new(&ranges, nodes.collect());
+
         assert_eq!(map.owner(99).unwrap(), "10.0.0.1:6379");
         assert_eq!(map.owner(100).unwrap(), "[::1]:6380");
+
         map.assign(99, "new:1", "new:1".to_owned());
         assert_eq!(map.owner(99).unwrap(), "new:1");
         assert_eq!(map.owner(98).unwrap(), "10.0.0.1:6379");
         assert_eq!(map.nodes().len(), 3);
+
         assert_eq!(Map::<String>::default().owner(5), None);
     }
 
@@ -147,6 +159,7 @@ mod tests {
             let answer = Value::Array(vec![range(0, 16383, unknown, 7000)]);
             assert_eq!(read(&answer, "seed:1").unwrap()[0].1, "seed:7000");
         }
+
         let beyond = Value::Array(vec![range(0, 16384, text("a"), 1)]);
         assert_eq!(read(&beyond, "seed:1"), None);
     }

@@ -1,4 +1,5 @@
-//! Makes a connection to a known server: socket, TLS, login, the server's properties, the subscription.
+//! Dials a server at a known address: opens the socket, performs the TLS handshake, logs in, reads
+//! the server's properties, and subscribes.
 
 use std::{sync::Arc, time::Duration};
 
@@ -28,15 +29,25 @@ use crate::{
     redis::errors::{COMMANDS, Failure, unknown_command},
 };
 
-/// How long data may be unacknowledged before TCP closes the connection. This bounds how late an abandoned call can arrive.
+/// How long data may stay unacknowledged before TCP closes the connection. This bounds how late an
+/// abandoned call can arrive.
 const UNACKNOWLEDGED_AFTER: Duration = Duration::from_secs(10);
-/// TCP keepalive: idle time before the first probe, interval, and number of unanswered probes.
-const KEEPALIVE: (Duration, Duration, u32) = (Duration::from_secs(10), Duration::from_secs(3), 3);
-/// How many commands are queued for the socket before callers have to wait.
+/// How long a connection must be idle before TCP sends the first keepalive probe.
+const KEEPALIVE_IDLE: Duration = Duration::from_secs(10);
+/// The time between two keepalive probes.
+const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(3);
+/// How many keepalive probes may go unanswered before TCP closes the connection.
+const KEEPALIVE_PROBES: u32 = 3;
+/// How many commands can be queued for the socket before callers have to wait.
 const QUEUE: usize = 256;
+/// How long a port may take to reveal whether it speaks TLS.
+const LISTEN: Duration = Duration::from_millis(500);
 
-/// Connects with RESP3, or with RESP2 if the server does not support it. `endpoint` names the server itself. The end of the
-/// connection cancels `left`.
+/// Connects with RESP3, and falls back to RESP2 if the server does not support it. A RESP2
+/// connection cannot receive the subscription's messages.
+///
+/// `endpoint` must be the server itself, not a primary to be looked up at Sentinels. `closed` is
+/// cancelled when the connection closes.
 pub(super) async fn reach(
     endpoint: &Endpoint,
     subscription: Option<&Subscription>,
@@ -57,10 +68,11 @@ pub(super) async fn reach(
     })
 }
 
-/// Why there is no connection.
+/// The reason why dialing with one protocol version failed.
 enum Refused {
     Failure(Failure),
-    /// The server knows neither `HELLO` nor RESP3: it is a proxy, or an administrator renamed the command.
+    /// The server does not support `HELLO` or RESP3. Either it is a proxy, or an administrator has
+    /// renamed the command.
     Resp3,
 }
 
@@ -87,12 +99,16 @@ async fn connect_by(
             return Err(unreachable(std::io::ErrorKind::AddrNotAvailable.into()).into());
         }
     };
+
     let stream = TcpStream::connect(address).await.map_err(unreachable)?;
     set_options(&stream).map_err(|error| unreachable(error.into()))?;
+
     if let Some(tls) = &endpoint.tls {
         let stream = encrypt(endpoint, tls, address, stream).await?;
         return greet(endpoint, subscription, protocol, left, stream).await;
     }
+
+    // If the plain-text handshake fails, check whether the server expects TLS, for a clearer error.
     match greet(endpoint, subscription, protocol, left, stream).await {
         Err(Refused::Failure(failure))
             if matches!(
@@ -108,7 +124,7 @@ async fn connect_by(
 
 fn unreachable(endpoint: &Endpoint, error: &std::io::Error) -> Failure {
     let name = endpoint.name();
-    // The kind has the plainer text, but there is none for a name that cannot be resolved.
+    // The error kind has the clearer message, but a failed DNS lookup has no specific kind.
     let reason = match error.raw_os_error() {
         Some(_) => error.kind().to_string(),
         None => error.to_string(),
@@ -120,7 +136,7 @@ fn unreachable(endpoint: &Endpoint, error: &std::io::Error) -> Failure {
     )
 }
 
-/// Performs the TLS handshake, and explains why it fails.
+/// Performs the TLS handshake, and diagnoses the cause if it fails.
 async fn encrypt(
     endpoint: &Endpoint,
     tls: &TlsSource,
@@ -129,6 +145,7 @@ async fn encrypt(
 ) -> Result<TlsStream<TcpStream>, Failure> {
     let name = rustls::pki_types::ServerName::try_from(address.0.to_owned())
         .map_err(|_| Failure::tls(&endpoint.name(), "name_mismatch"))?;
+
     let handshake = async {
         let stream = TlsConnector::from(tls.get()?).connect(name, stream).await;
         Ok::<_, Failure>(match stream {
@@ -136,7 +153,9 @@ async fn encrypt(
             Err(error) => Err(error),
         })
     };
-    // A server for plain text may wait for a line break, which the handshake does not contain.
+
+    // A plain-text server may wait for a line break that the handshake never sends. Time out early
+    // enough to diagnose that.
     let shaken = timeout(endpoint.connect_timeout * 2 / 3, handshake).await;
     let error = match shaken {
         Ok(shaken) => match shaken? {
@@ -145,6 +164,7 @@ async fn encrypt(
         },
         Err(_) => std::io::ErrorKind::TimedOut.into(),
     };
+
     Err(match tls_reason_in(&error) {
         Some(reason) => Failure::tls(&endpoint.name(), reason),
         None if speaks_plainly(address).await => Failure::tls(&endpoint.name(), "not_tls"),
@@ -152,10 +172,7 @@ async fn encrypt(
     })
 }
 
-/// How long a port may take to show whether it speaks TLS.
-const LISTEN: Duration = Duration::from_millis(500);
-
-/// Whether a port answers in plain text, for the error message. Sends no secret.
+/// Returns whether a port responds in plain text, to improve an error message. Sends no secrets.
 async fn speaks_plainly(address: (&str, u16)) -> bool {
     let ask = async {
         let mut stream = TcpStream::connect(address).await?;
@@ -165,7 +182,8 @@ async fn speaks_plainly(address: (&str, u16)) -> bool {
     matches!(timeout(LISTEN, ask).await, Ok(Ok(b'+' | b'-')))
 }
 
-/// Whether a port answers a TLS handshake, for the error message. Trusts no certificate, and sends nothing else.
+/// Returns whether a port responds to a TLS handshake, to improve an error message. Trusts no
+/// certificate, and sends nothing but the handshake.
 async fn speaks_tls(address: (&str, u16)) -> bool {
     let Ok(builder) = rustls::ClientConfig::builder_with_provider(pawl_kit::tls::provider())
         .with_safe_default_protocol_versions()
@@ -178,11 +196,13 @@ async fn speaks_tls(address: (&str, u16)) -> bool {
     let Ok(name) = rustls::pki_types::ServerName::try_from(address.0.to_owned()) else {
         return false;
     };
+
     let ask = async {
         let stream = TcpStream::connect(address).await?;
         let connector = TlsConnector::from(Arc::new(config));
         connector.connect(name, stream).await.map(drop)
     };
+
     match timeout(LISTEN, ask).await {
         Ok(Ok(())) => true,
         Ok(Err(error)) => tls_reason_in(&error).is_some_and(|reason| reason != "not_tls"),
@@ -190,15 +210,19 @@ async fn speaks_tls(address: (&str, u16)) -> bool {
     }
 }
 
-/// Sends a first command. With TLS 1.3 a server refuses a client certificate after the handshake, by an alert, and closes the
-/// connection. The driver would fail at a write before it reads the alert; here it is read.
+/// Sends a `PING` to find out whether the server has accepted the client certificate.
+///
+/// With TLS 1.3, a server rejects a certificate only after the handshake, by sending an alert and
+/// closing the connection. The driver would fail on a write before it read the alert, so this
+/// function reads it.
 async fn knock<S: AsyncRead + AsyncWrite + Unpin>(mut stream: S) -> std::io::Result<S> {
     let written = async {
         stream.write_all(b"PING\r\n").await?;
         stream.flush().await
     };
     let written = written.await;
-    // The answer is one line: PONG, or that a password is required.
+
+    // The response is a single line: `PONG`, or an error saying that a password is required.
     loop {
         match stream.read_u8().await {
             Ok(b'\n') => return Ok(stream),
@@ -210,13 +234,13 @@ async fn knock<S: AsyncRead + AsyncWrite + Unpin>(mut stream: S) -> std::io::Res
 }
 
 fn set_options(stream: &TcpStream) -> rustix::io::Result<()> {
-    let (idle, interval, count) = KEEPALIVE;
     let millis = u32::try_from(UNACKNOWLEDGED_AFTER.as_millis()).unwrap_or(u32::MAX);
+
     sockopt::set_tcp_nodelay(stream, true)?;
     sockopt::set_socket_keepalive(stream, true)?;
-    sockopt::set_tcp_keepidle(stream, idle)?;
-    sockopt::set_tcp_keepintvl(stream, interval)?;
-    sockopt::set_tcp_keepcnt(stream, count)?;
+    sockopt::set_tcp_keepidle(stream, KEEPALIVE_IDLE)?;
+    sockopt::set_tcp_keepintvl(stream, KEEPALIVE_INTERVAL)?;
+    sockopt::set_tcp_keepcnt(stream, KEEPALIVE_PROBES)?;
     sockopt::set_tcp_user_timeout(stream, millis)
 }
 
@@ -233,6 +257,7 @@ where
 {
     let server_name = endpoint.name();
     let failed = |error: RedisError| Refused::from(Failure::of_connect(&server_name, &error));
+
     let mut config = AsyncConnectionConfig::new()
         .set_connection_timeout(None)
         .set_response_timeout(None)
@@ -247,6 +272,7 @@ where
             Ok::<(), redis::aio::SendError>(())
         });
     }
+
     let (mut commands, driver) =
         MultiplexedConnection::new_with_config(&identity(endpoint, protocol)?, stream, config)
             .await
@@ -257,32 +283,37 @@ where
                     failed(error)
                 }
             })?;
+
     let mut running = JoinSet::new();
     let left = left.clone();
     running.spawn(async move {
         driver.await;
         left.cancel();
     });
-    // The name is for administrators, in CLIENT LIST. It is optional, because the ACL may forbid it.
-    let named = commands.clone();
-    let mut name = Cmd::new();
-    name.arg("CLIENT").arg("SETNAME").arg("pawl");
+
+    // The client name helps administrators read `CLIENT LIST`. It is optional, because the ACL may
+    // forbid setting it.
+    let set_name_connection = commands.clone();
+    let mut set_name = Cmd::new();
+    set_name.arg("CLIENT").arg("SETNAME").arg("pawl");
     let learned = async {
         match endpoint.kind {
             Kind::Standalone | Kind::ClusterNode => learn(&commands).await,
             Kind::Sentinel => Ok((ServerInfo::default(), None)),
         }
     };
-    let (named, server) = futures::join!(send(named, &name), learned);
-    if let Err(error) = named
+    let (set_name_result, server) = futures::join!(send(set_name_connection, &set_name), learned);
+    if let Err(error) = set_name_result
         && !is_forbidden(&error)
     {
         return Err(failed(error));
     }
+
     let (server, missing) = server.map_err(failed)?;
     if let Some(failure) = unusable(endpoint, &server, missing) {
         return Err(failure.into());
     }
+
     let can_hear = match subscription {
         None => true,
         Some(subscription) => match commands.subscribe(&subscription.channel).await {
@@ -291,6 +322,7 @@ where
             Err(error) => return Err(failed(error)),
         },
     };
+
     Ok(Socket {
         commands,
         server_name,
@@ -302,7 +334,8 @@ where
     })
 }
 
-/// The failure for a server that is of another kind than expected, is too old, or lacks a command.
+/// Returns an error if the server is of an unexpected kind, is too old, or lacks a required
+/// command.
 fn unusable(endpoint: &Endpoint, server: &ServerInfo, missing: Option<&str>) -> Option<Failure> {
     let name = endpoint.name();
     match (endpoint.kind, server.kind) {
@@ -310,19 +343,23 @@ fn unusable(endpoint: &Endpoint, server: &ServerInfo, missing: Option<&str>) -> 
         (Kind::Standalone, Kind::ClusterNode) => return Some(Failure::is_cluster_node(&name)),
         _ => {}
     }
+
+    // The version is (0, 0) if the server does not report it.
     if server.version < (7, 0) && server.version != (0, 0) {
         return Some(Failure::too_old(&name));
     }
     missing.map(Failure::no_command)
 }
 
-/// Whether the server does not support RESP3. Servers and proxies report that differently.
+/// Returns whether an error means that RESP3 is unsupported. Servers and proxies report this in
+/// different ways.
 fn is_resp3_unknown(error: &RedisError) -> bool {
     error.kind() == ErrorKind::RESP3NotSupported
         || error.code() == Some("NOPROTO")
         || unknown_command(error) == Some("HELLO")
 }
 
+/// Builds the driver's login settings: the protocol version, the database and the credentials.
 fn identity(
     endpoint: &Endpoint,
     protocol: ProtocolVersion,
@@ -331,6 +368,7 @@ fn identity(
         .set_protocol(protocol)
         .set_db(endpoint.database)
         .set_skip_set_lib_name();
+
     let credentials = endpoint.credentials.get()?;
     if let Some(password) = credentials.password {
         identity = identity
@@ -340,8 +378,8 @@ fn identity(
     Ok(identity)
 }
 
-/// Reads the server's properties, and finds a command that locks need and the server lacks. Properties that the ACL hides
-/// stay unknown.
+/// Returns the server's properties, and the first required command that it lacks, if any.
+/// Properties that the ACL hides keep their default values.
 async fn learn(
     commands: &MultiplexedConnection,
 ) -> Result<(ServerInfo, Option<&'static str>), RedisError> {
@@ -353,11 +391,13 @@ async fn learn(
         send(commands.clone(), &info),
         send(commands.clone(), &known)
     );
+
     let server = match info {
         Ok(info) => read_info(&info),
         Err(error) if is_forbidden(&error) => ServerInfo::default(),
         Err(error) => return Err(error),
     };
+
     let is_served = |value: &Value| matches!(value, Value::Array(command) if !command.is_empty());
     let Ok(Value::Array(known)) = known else {
         return Ok((server, None));

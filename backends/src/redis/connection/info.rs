@@ -1,45 +1,48 @@
-//! The properties of a server.
+//! Parses the response to `INFO`.
 
 use std::time::Duration;
 
 use super::Kind;
 
-/// The properties that `INFO` and `COMMAND INFO` report.
+/// The server properties that `INFO` reports.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct ServerInfo {
-    /// Major and minor version of the protocol's features. Valkey reports 7.2 here, and its own version elsewhere.
+    /// The major and minor Redis version, or `(0, 0)` if unknown. Valkey reports 7.2 here, and its
+    /// own version in another field.
     pub version: (u32, u32),
-    /// The eviction policy (`maxmemory-policy`); `None` if the server does not report it.
+    /// The eviction policy (`maxmemory-policy`), or `None` if the server does not report it.
     pub eviction: Option<String>,
-    /// Whether it is a replica, which takes no writes.
+    /// Whether the server is a replica, and so accepts no writes.
     pub is_replica: bool,
-    /// How many replicas are connected to it; `None` if the server does not report it.
+    /// The number of connected replicas, or `None` if the server does not report it.
     pub replicas: Option<u32>,
-    /// Whether it refuses writes while too few replicas are connected (`min-replicas-to-write`).
+    /// Whether the server refuses writes while too few replicas are connected
+    /// (`min-replicas-to-write`).
     pub needs_replicas: bool,
-    /// How long it has been running.
+    /// How long the server has been running, in whole seconds. Zero if it does not report that.
     pub uptime: Duration,
-    /// The kind of server; [`Kind::Standalone`] if it does not report one.
+    /// The kind of server, or [`ServerKind::Standalone`] if it does not report one.
     pub kind: Kind,
-    /// Whether it is still loading its data.
+    /// Whether the server is still loading its data.
     pub is_loading: bool,
 }
 
 impl ServerInfo {
-    /// Parses the answer of `INFO`. Unknown lines are ignored.
+    /// Parses the response to `INFO`, ignoring unknown lines.
     pub fn parse(info: &str) -> Self {
         let mut server = Self::default();
         for line in info.lines() {
             let Some((name, value)) = line.trim_end().split_once(':') else {
                 continue;
             };
+
             match name {
                 "redis_version" => server.version = version(value),
                 "maxmemory_policy" => server.eviction = Some(value.to_owned()),
                 "role" => server.is_replica = value == "slave",
                 "redis_mode" | "server_mode" => server.kind = kind(value),
                 "connected_slaves" => server.replicas = value.parse().ok(),
-                // This line is there only if the setting is not 0.
+                // This line is only present if `min-replicas-to-write` is not 0.
                 "min_slaves_good_slaves" => server.needs_replicas = true,
                 "uptime_in_seconds" => {
                     server.uptime = Duration::from_secs(value.parse().unwrap_or(0));
@@ -48,6 +51,7 @@ impl ServerInfo {
                 _ => {}
             }
         }
+
         server
     }
 }
@@ -86,11 +90,13 @@ mod tests {
             is_loading: false,
         };
         assert_eq!(ServerInfo::parse(INFO), server);
+
         assert_eq!(
             ServerInfo::parse("role:slave\nloading:1\nredis_version:x").version,
             (0, 0)
         );
         assert!(ServerInfo::parse("role:slave").is_replica);
+
         for (mode, kind) in [
             ("standalone", Kind::Standalone),
             ("cluster", Kind::ClusterNode),

@@ -1,4 +1,4 @@
-//! The link to an endpoint, which may be a primary that Sentinels name.
+//! The connection manager for a Redis endpoint, and its dialer.
 
 use std::sync::{
     Arc,
@@ -20,10 +20,10 @@ use crate::{
     redis::errors::Failure,
 };
 
-/// One server, and at most one connection to it.
+/// Manages at most one connection to a Redis server.
 pub type Link = manager::ConnectionManager<Dialler>;
 
-/// Makes connections within the endpoint's `connect_timeout`.
+/// Dials an endpoint within its `connect_timeout`. For Sentinels, it looks up the primary first.
 pub struct Dialler {
     endpoint: Endpoint,
     subscription: Option<Subscription>,
@@ -31,7 +31,7 @@ pub struct Dialler {
 }
 
 impl Link {
-    /// Creates a link that connects at its first call.
+    /// Creates a manager that connects on its first call.
     pub fn new(endpoint: Endpoint, subscription: Option<Subscription>) -> Self {
         let dialler = Dialler {
             endpoint,
@@ -41,7 +41,7 @@ impl Link {
         Self::to(dialler, Arc::default())
     }
 
-    /// The server.
+    /// Returns the endpoint that this manager dials.
     pub fn endpoint(&self) -> &Endpoint {
         &self.dial().endpoint
     }
@@ -55,7 +55,9 @@ impl Dialer for Dialler {
     }
 
     async fn dial(&self, _: usize, left: &CancellationToken) -> Result<Socket, BackendError> {
-        let (endpoint, subscription) = (&self.endpoint, self.subscription.as_ref());
+        let endpoint = &self.endpoint;
+        let subscription = self.subscription.as_ref();
+
         let dialled = async {
             match &endpoint.address {
                 Address::Tcp { .. } | Address::Unix(_) => reach(endpoint, subscription, left).await,
@@ -71,11 +73,12 @@ impl Dialer for Dialler {
         let dialled = timeout(endpoint.connect_timeout, dialled).await;
         let socket = dialled.map_err(silent)??;
         tracing::debug!(server = %socket.server_name, "connected to the Redis server");
-        if let (true, Some(subscription)) =
-            (self.was_up.swap(true, Ordering::Relaxed), subscription)
-        {
+
+        let is_reconnect = self.was_up.swap(true, Ordering::Relaxed);
+        if is_reconnect && let Some(subscription) = subscription {
             (subscription.notify)(Notice::Again);
         }
+
         Ok(socket)
     }
 
@@ -84,7 +87,7 @@ impl Dialer for Dialler {
     }
 }
 
-/// Connects to the server that the Sentinels name.
+/// Connects to the primary that the Sentinels report.
 async fn reach_primary(
     sentinels: &Sentinels,
     endpoint: &Endpoint,
@@ -96,7 +99,8 @@ async fn reach_primary(
         ..endpoint.clone()
     };
     let connection = reach(&endpoint, subscription, left).await?;
-    // During a failover a Sentinel can still name the old primary, which is a replica by then.
+
+    // During a failover, a Sentinel may still report the old primary after it has become a replica.
     if !connection.is_primary().await {
         return Err(Failure::new(
             ErrorCategory::Unavailable,
@@ -108,5 +112,6 @@ async fn reach_primary(
             ),
         ));
     }
+
     Ok(connection)
 }

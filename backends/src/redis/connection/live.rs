@@ -1,4 +1,4 @@
-//! An established connection.
+//! An established connection, and the commands that are sent over it.
 
 use std::{sync::Arc, time::Duration};
 
@@ -18,52 +18,57 @@ use crate::{
     },
 };
 
-/// How long a `WAIT` may take, in milliseconds. It is shorter than any limit for silent connections.
+/// The timeout of one `WAIT`, in milliseconds. It is shorter than any response timeout, so a `WAIT`
+/// does not make the connection look unresponsive.
 const WAIT_MILLIS: u32 = 50;
 
-/// An established connection, which may have ended since.
+/// An established connection, which may have closed since.
 ///
-/// A call whose future is dropped is still made. Its answer is read and discarded.
+/// Dropping a call's future does not cancel its command. The response is still read, and ignored.
 pub type Connection = OpenConnection<Socket>;
 
-/// The driver of a [`Connection`], and the properties of its server.
+/// The driver of a [`RedisConnection`], and the properties of its server.
 pub struct Socket {
     pub(super) commands: MultiplexedConnection,
-    /// The server as messages name it.
+    /// The server's name for logs and error messages.
     pub(super) server_name: String,
     pub(super) server: ArcSwap<ServerInfo>,
     pub(super) can_hear: bool,
-    /// The server's uptime when the connection was made.
+    /// The server's uptime when the connection was established.
     pub(super) first_uptime: Duration,
-    /// The calls of [`Connection::is_replicated`].
+    /// Batches the calls of [`RedisConnection::is_replicated`].
     pub(super) waits: Batcher<(), Result<bool, BackendError>>,
     /// The task that reads and writes the socket.
     pub(super) _driver: JoinSet<()>,
 }
 
 impl Connection {
-    /// The server's properties, as of the start of the connection or the last [`Connection::refresh`].
+    /// Returns the server's properties, as read when dialing or by the last
+    /// [`RedisConnection::refresh_server_info`].
     pub fn server(&self) -> Arc<ServerInfo> {
         self.server.load_full()
     }
 
-    /// How long the server has been running: the uptime that it reported first, plus the age of the connection, which ends with
-    /// the server. Later reports are not used, because they are wrong after the server's clock was set forward.
+    /// Returns how long the server has been running.
+    ///
+    /// This is the uptime that it reported first plus the age of the connection, which cannot
+    /// outlive the server. Later reports are ignored, because they are too high after the server's
+    /// clock has been set forward.
     pub fn uptime(&self) -> Duration {
         self.first_uptime + self.age()
     }
 
-    /// Takes over the properties that another connection to the same server read.
+    /// Stores the properties that another connection has read from the same server.
     pub fn set_server(&self, server: Arc<ServerInfo>) {
         self.server.store(server);
     }
 
-    /// Whether hints arrive. True also if no subscription was requested.
+    /// Returns whether hints arrive on this connection. Also true if no subscription was requested.
     pub fn can_hear(&self) -> bool {
         self.can_hear
     }
 
-    /// Runs a script by its hash, or by its text if the server does not know the hash.
+    /// Runs a script with `EVALSHA`, and falls back to `EVAL` if the server has not cached it.
     pub async fn invoke(&self, invocation: &Invocation) -> Result<Value, BackendError> {
         match self.send(invocation.by_hash()).await {
             Err(error) if error.kind() == ErrorKind::Server(ServerErrorKind::NoScript) => {
@@ -73,15 +78,16 @@ impl Connection {
         }
     }
 
-    /// Runs a command.
+    /// Sends a command and waits for its response.
     pub async fn call(&self, command: &Cmd) -> Result<Value, BackendError> {
         self.send(command).await.map_err(|error| self.fail(error))
     }
 
-    /// Whether `replicas` replicas have all writes that were answered on this connection before this call. Waits for that, but
-    /// only for a moment: call it again if they may take longer.
+    /// Returns whether `replicas` replicas have received all writes that completed on this
+    /// connection before this call. It only waits briefly, so call it again to allow more time.
     ///
-    /// `WAIT` blocks the commands behind it. So there is one at a time, and calls that arrive meanwhile share the next one.
+    /// `WAIT` blocks the commands behind it. So only one is in flight at a time, and the calls that
+    /// arrive meanwhile share the next one.
     pub async fn is_replicated(self: &Arc<Self>, replicas: u32) -> Result<bool, BackendError> {
         let connection = Arc::clone(self);
         let answer = self.waits.submit((), move |calls| async move {
@@ -90,25 +96,28 @@ impl Connection {
                 Err(error) => batcher::for_each(error, calls.len()),
             }
         });
+
         answer.await.unwrap_or_else(|| Err(not_understood()))
     }
 
     async fn wait(&self, replicas: u32) -> Result<bool, BackendError> {
         let mut command = Cmd::new();
         command.arg("WAIT").arg(replicas).arg(WAIT_MILLIS);
+
         match self.call(&command).await? {
             Value::Int(confirmed) => Ok(confirmed >= i64::from(replicas)),
             _ => Err(not_understood()),
         }
     }
 
-    /// Reads the server's properties again.
+    /// Reads the server's properties again with `INFO`.
     pub async fn refresh(&self) -> Result<(), BackendError> {
         let server = match self.send(Cmd::new().arg("INFO")).await {
             Ok(info) => read_info(&info),
             Err(error) if is_forbidden(&error) => ServerInfo::default(),
             Err(error) => return Err(self.fail(error)),
         };
+
         self.server.store(Arc::new(server));
         Ok(())
     }
@@ -117,8 +126,8 @@ impl Connection {
         self.awaits(self.exchange(command)).await
     }
 
-    /// Converts an error. A connection to a server that became a replica is left, because the server's name may lead to the
-    /// new primary by now.
+    /// Converts a driver error. If the server has become a replica, the connection is discarded,
+    /// because the server's DNS name may resolve to the new primary by now.
     fn fail(&self, error: RedisError) -> BackendError {
         if error.kind() == ErrorKind::Server(ServerErrorKind::ReadOnly) {
             self.discard();
@@ -128,7 +137,8 @@ impl Connection {
 }
 
 impl Socket {
-    /// Whether the server takes writes and is nobody's replica. One that hides both `ROLE` and `INFO` is believed to.
+    /// Returns whether the server is a primary. A server that hides both `ROLE` and `INFO` is
+    /// assumed to be one.
     pub(super) async fn is_primary(&self) -> bool {
         match self.exchange(Cmd::new().arg("ROLE")).await {
             Ok(Value::Array(role)) => {
@@ -138,18 +148,20 @@ impl Socket {
         }
     }
 
+    /// Sends a command and waits for its response, without any timeout.
     pub(super) async fn exchange(&self, command: &Cmd) -> Result<Value, RedisError> {
         let answer = self.commands.clone().send_packed_command(command).await;
         answer.and_then(Value::extract_error)
     }
 }
 
-/// Whether the command is unavailable: the ACL forbids it, or it was renamed or disabled.
+/// Returns whether a command failed because the ACL forbids it, or because it was renamed or
+/// disabled.
 pub(super) fn is_forbidden(error: &RedisError) -> bool {
     error.kind() == ErrorKind::Server(ServerErrorKind::NoPerm) || unknown_command(error).is_some()
 }
 
-/// Parses the answer of `INFO`.
+/// Parses the response to `INFO`, which is a bulk string in RESP2 and a verbatim string in RESP3.
 pub(super) fn read_info(info: &Value) -> ServerInfo {
     match info {
         Value::BulkString(text) => ServerInfo::parse(&String::from_utf8_lossy(text)),

@@ -1,11 +1,12 @@
-//! The Sentinels that know which server is the primary.
+//! Looks up the current primary at a set of Sentinels.
 //!
-//! Each connection to the primary begins with a question to all Sentinels. The answer with the newest configuration epoch
-//! counts, because a Sentinel that was cut off during a failover still names the old primary. An answer that is older than
-//! one seen before counts only if most of the configured Sentinels give it: then an administrator reset them.
+//! All Sentinels are queried before each new connection to the primary. The response with the
+//! newest configuration epoch wins, because a Sentinel that was partitioned during a failover still
+//! reports the old primary. An epoch older than one seen before is accepted only if a majority of
+//! the configured Sentinels has responded, which means that an administrator has reset them.
 //!
-//! Beside that, [`Sentinels::follow`] subscribes to the announcements of one Sentinel, so that a failover is noticed also
-//! while the old primary still answers.
+//! In addition, [`SentinelClient::follow_failovers`] subscribes to the announcements of one
+//! Sentinel, so that a failover is noticed even while the old primary still responds.
 //!
 //! Source: <https://redis.io/docs/latest/develop/reference/sentinel-clients/>.
 
@@ -34,25 +35,25 @@ use super::{
 };
 use crate::redis::errors::Failure;
 
-/// How long the other Sentinels are awaited after the first answer.
+/// How long to wait for the other Sentinels after the first successful response.
 const GRACE: Duration = Duration::from_millis(200);
-/// How long one Sentinel may take to answer.
+/// How long one Sentinel may take to respond. Also the average pause before resubscribing.
 const PATIENCE: Duration = Duration::from_secs(1);
-/// How often the subscribed Sentinel is probed.
+/// How often the subscribed Sentinel is pinged.
 const PROBE_EVERY: Duration = Duration::from_secs(5);
 /// The channel on which a Sentinel announces a failover.
 const ANNOUNCEMENTS: &str = "+switch-master";
 
-/// The Sentinels of one primary.
+/// A client for the Sentinels that monitor one primary.
 pub struct Sentinels {
-    /// The primary's name in their configuration.
+    /// The primary's name in the Sentinels' configuration.
     name: String,
     nodes: Vec<Endpoint>,
-    /// The newest configuration epoch that was seen.
+    /// The configuration epoch of the last accepted response.
     newest: AtomicU64,
 }
 
-/// A primary as one Sentinel names it.
+/// The primary that one Sentinel reports.
 #[derive(Clone, Debug)]
 struct Primary {
     address: Address,
@@ -60,7 +61,7 @@ struct Primary {
 }
 
 impl Sentinels {
-    /// The Sentinels at `nodes` that know a primary by `name`.
+    /// Creates a client for the Sentinels at `nodes`, which know the primary as `name`.
     pub fn new(
         name: String,
         nodes: Vec<Address>,
@@ -76,6 +77,7 @@ impl Sentinels {
             connect_timeout,
             kind: Kind::Sentinel,
         });
+
         Self {
             name,
             nodes: nodes.collect(),
@@ -83,29 +85,30 @@ impl Sentinels {
         }
     }
 
-    /// The primary's name.
+    /// Returns the primary's name in the Sentinels' configuration.
     pub fn name(&self) -> &str {
         &self.name
     }
 
-    /// Asks where the primary is. Cancel safe.
+    /// Looks up the address of the current primary. Cancel safe.
     ///
     /// # Errors
-    /// None of the Sentinels answers, none knows the primary's name, or those that answer are behind a failover that was
-    /// seen before.
+    /// Fails if no Sentinel responds, if none knows the primary's name, or if those that respond
+    /// have missed a failover that was already seen.
     pub(super) async fn primary(&self) -> Result<Address, Failure> {
         let mut asking: FuturesUnordered<_> =
             self.nodes.iter().map(|node| self.ask(node)).collect();
         let mut until = Instant::now() + PATIENCE + GRACE;
         let mut found = Vec::new();
         let mut failure = None;
+
         while let Ok(Some(answer)) = timeout_at(until, asking.next()).await {
             match answer {
                 Ok(primary) => {
                     found.push(primary);
                     until = until.min(Instant::now() + GRACE);
                 }
-                // A Sentinel that answers knows more than one that does not.
+                // An error from a Sentinel that responded is more useful than a connection error.
                 Err(other) => {
                     let is_better = failure.as_ref().is_none_or(|known: &Failure| {
                         known.category == ErrorCategory::Connection
@@ -116,10 +119,12 @@ impl Sentinels {
                     }
                 }
             }
+
             if found.len() > self.nodes.len() / 2 {
                 break;
             }
         }
+
         let newest = self.newest.load(Ordering::Relaxed);
         let Some(primary) = choose(&found, self.nodes.len(), newest) else {
             return Err(match failure {
@@ -128,6 +133,7 @@ impl Sentinels {
                 _ => self.failure("the Sentinels that answer are behind the last failover"),
             });
         };
+
         self.newest.store(primary.epoch, Ordering::Relaxed);
         Ok(primary.address.clone())
     }
@@ -140,7 +146,7 @@ impl Sentinels {
         )
     }
 
-    /// Asks one Sentinel, on a connection of its own.
+    /// Queries one Sentinel, over a temporary connection.
     async fn ask(&self, node: &Endpoint) -> Result<Primary, Failure> {
         let asked = async {
             let connection = reach(node, None, &CancellationToken::new()).await?;
@@ -156,6 +162,7 @@ impl Sentinels {
                 format!("the Sentinel {} does not answer", node.name()),
             ))
         })?;
+
         read(&answer).ok_or_else(|| {
             Failure::new(
                 ErrorCategory::Protocol,
@@ -168,13 +175,14 @@ impl Sentinels {
         })
     }
 
-    /// The meaning of an error that a Sentinel answers.
+    /// Classifies a Sentinel's error response to `SENTINEL MASTER`.
     fn refused(&self, node: &Endpoint, error: &RedisError) -> Failure {
         let says = |part| error.detail().is_some_and(|detail| detail.contains(part));
         let config = |problem: String| {
             Failure::new(ErrorCategory::Config, CallOutcome::NotApplied, problem)
                 .with_reason(reasons::UNREACHABLE)
         };
+
         if says("No such master") {
             config(format!(
                 "the Sentinel {} does not know a primary called {}: compare masterName with `SENTINEL MASTERS`",
@@ -197,13 +205,15 @@ impl Sentinels {
         }
     }
 
-    /// Keeps a subscription to the announcements of one Sentinel after another.
+    /// Stays subscribed to the failover announcements of one Sentinel, and moves on to the next
+    /// Sentinel when the connection fails.
     pub(super) async fn subscribe(&self, announced: &Arc<Notify>) {
         let notify = Arc::clone(announced);
         let subscription = Subscription {
             channel: ANNOUNCEMENTS.to_owned(),
             notify: Arc::new(move |_| notify.notify_one()),
         };
+
         let first = rand::rng().random_range(0..self.nodes.len().max(1));
         for node in self.nodes.iter().cycle().skip(first) {
             let ended = CancellationToken::new();
@@ -213,6 +223,7 @@ impl Sentinels {
                 announced.notify_one();
                 stays(&connection, &ended).await;
             }
+
             let pause = PATIENCE.mul_f64(rand::rng().random_range(0.5..1.5));
             sleep(pause).await;
         }
@@ -225,10 +236,11 @@ impl fmt::Debug for Sentinels {
     }
 }
 
-/// Waits until a connection ends or does not answer.
+/// Waits until a connection closes or stops responding to pings.
 async fn stays(connection: &Socket, ended: &CancellationToken) {
     let mut ping = Cmd::new();
     ping.arg("PING");
+
     while timeout(PROBE_EVERY, ended.cancelled()).await.is_err() {
         if timeout(PATIENCE, connection.exchange(&ping)).await.is_err() {
             return;
@@ -236,14 +248,16 @@ async fn stays(connection: &Socket, ended: &CancellationToken) {
     }
 }
 
-/// The answer that counts, out of those of some of `nodes` Sentinels; `newest` is the newest epoch that was seen before.
+/// Picks the report with the newest epoch. If that is older than `last_epoch`, it is accepted only
+/// if a majority of the `sentinel_count` Sentinels has reported.
 fn choose(found: &[Primary], nodes: usize, newest: u64) -> Option<&Primary> {
     let best = found.iter().max_by_key(|primary| primary.epoch)?;
     let is_majority = found.len() > nodes / 2;
     (best.epoch >= newest || is_majority).then_some(best)
 }
 
-/// Reads the answer of `SENTINEL MASTER`: names and values, as a map or a list.
+/// Parses the response to `SENTINEL MASTER`, which is either a map or a flat list of names and
+/// values.
 fn read(answer: &Value) -> Option<Primary> {
     let fields: std::collections::HashMap<String, String> =
         redis::from_redis_value_ref(answer).ok()?;
@@ -306,10 +320,12 @@ mod tests {
         let list = pairs
             .iter()
             .flat_map(|(name, value)| [text(name), text(value)]);
+
         for answer in [map, Value::Array(list.collect())] {
             let primary = read(&answer).unwrap();
             assert_eq!((&*primary.address.name(), primary.epoch), ("[::1]:6380", 2));
         }
+
         assert!(read(&Value::Array(vec![text("ip"), text("host")])).is_none());
     }
 }

@@ -1,6 +1,7 @@
 
--- ARGV: remember, and the arguments of acquire(), whose answer it returns.
-load(found)
-local answer = acquire(unpack(ARGV, 2))
-save()
-return answer
+-- ARGV: keep_tokens, followed by the arguments of acquire() in queue.lua.
+-- Returns the reply of acquire().
+load_head(stored_head)
+local reply = acquire(unpack(ARGV, 2))
+save_head()
+return reply

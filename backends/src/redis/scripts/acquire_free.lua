@@ -1,12 +1,23 @@
 
--- The common case: an exclusive attempt finds nothing but a token. It runs before the functions are defined, because that costs
--- more than two commands. It writes the same as grant() and save().
-local found = call('GET', HEAD)
+-- The fast path of an acquire: the attempt is exclusive, and the lock stores at most a token.
+--
+-- This runs before the helper functions are defined, because defining them costs more than two
+-- commands. It must write the same head as grant() and save_head() would.
+local stored_head = call('GET', HEAD)
 do
-  local last, ttl = not found and '0' or match(found, '^pawl1 (%d+) %-$'), match(ARGV[2], '^. x (%d+)')
-  local token, number = ARGV[4] or now_text, ARGV[4] and ARGV[4] + 0 or now
-  if last and ttl and last + 0 < number and number <= MAX_TOKEN and number <= now + TOLERANCE and number >= now - TOLERANCE then
-    call('SET', HEAD, 'pawl1 ' .. token .. ' - ' .. now + ttl .. ' ' .. now_text .. ' - ' .. ARGV[2], 'PX', remember)
-    return 'granted ' .. token .. ' ' .. last
+  local last_token, ttl =
+    not stored_head and '0' or match(stored_head, '^pawl1 (%d+) %-$'), match(ARGV[2], '^. x (%d+)')
+  local token_text, token = ARGV[4] or now_text, ARGV[4] and ARGV[4] + 0 or now
+
+  if last_token and ttl
+    and last_token + 0 < token and token <= MAX_TOKEN
+    and token <= now + CLOCK_TOLERANCE and token >= now - CLOCK_TOLERANCE
+  then
+    call(
+      'SET', HEAD,
+      'pawl1 ' .. token_text .. ' - ' .. now + ttl .. ' ' .. now_text .. ' - ' .. ARGV[2],
+      'PX', keep_tokens
+    )
+    return 'granted ' .. token_text .. ' ' .. last_token
   end
 end

@@ -1,109 +1,138 @@
 
--- The kinds of entries. None is a hexadecimal digit, so no id begins with one.
-local HOLD, PLACE, TOMBSTONE = 'h', 'q', 't'
+-- The kinds of entries. None of these letters is a hexadecimal digit, so no id starts with one.
+local HOLD, QUEUED, TOMBSTONE = 'h', 'q', 't'
 local FORMAT = 'pawl1'
--- The longest lock delay of a policy: an expired hold is needed for so long.
-local MAX_DELAY = 600000
--- The id of a hold that was released within its minHold. No call names it, and its end is no loss.
-local RESTING = '0'
+-- The maximum lock delay of a policy. An expired hold must be remembered for this long.
+local MAX_LOCK_DELAY = 600000
+-- The id given to a hold that was released before its minHold had passed. No call uses this id, and
+-- the expiry of such a hold does not start a lock delay.
+local MIN_HOLD_ID = '0'
 
--- The fields of the head. `lost` is the hold that expired last.
-local token, has_more, exclusive, lost
+-- The fields of the head, set by load_head(). `expired` is the hold that expired last.
+local token, has_entries, exclusive, expired
 local is_changed
 
-local function refuse_format()
+local function raise_format_error()
   error(redis.error_reply('PAWLFORMAT the key has an unknown format'))
 end
 
-local function parse(text, kind, member)
-  local till, since, note, idle, mode, ttl, id, channel, owner = match(text, '^(%d+) (%d+) (%S+) (%d) ([xs]) (%d+) (%x+) (%x+) (.*)')
-  if not till then refuse_format() end
+-- Parses an ENTRY. `member` is its member in ENTRIES, if it is stored there.
+local function parse_entry(text, kind, member)
+  local expiry, since, extra, idle, mode, ttl, id, channel, owner =
+    match(text, '^(%d+) (%d+) (%S+) (%d) ([xs]) (%d+) (%x+) (%x+) (.*)')
+  if not expiry then raise_format_error() end
+
   return {
-    text = text, kind = kind, member = member, till = till + 0, since = since, note = note,
+    text = text, kind = kind, member = member, expiry = expiry + 0, since = since, extra = extra,
     idle = idle, mode = mode, ttl = ttl, id = id, channel = channel, owner = owner,
   }
 end
 
-local function load(head)
+-- Parses the value of HEAD, which is false if the key does not exist.
+local function load_head(head)
   local more, entry
   token, more, entry = match(head or 'pawl1 0 -', '^pawl1 (%d+) ([+-]) ?(.*)')
-  if not token then refuse_format() end
-  is_changed, has_more, exclusive, lost = false, more == '+', nil, entry ~= '' and parse(entry, HOLD)
-  if lost and lost.mode == 'x' and lost.till > now then exclusive, lost = lost, nil end
-  if lost and lost.id == RESTING then lost = nil end
+  if not token then raise_format_error() end
+
+  is_changed, has_entries, exclusive, expired =
+    false, more == '+', nil, entry ~= '' and parse_entry(entry, HOLD)
+
+  -- The stored hold counts as expired, unless it is exclusive and still has time left.
+  if expired and expired.mode == 'x' and expired.expiry > now then
+    exclusive, expired = expired, nil
+  end
+  if expired and expired.id == MIN_HOLD_ID then expired = nil end
 end
 
--- Writes the head after any change, so that it outlives the entries. It is kept until the clock has passed its token: tokens would
--- fall if it expired sooner.
-local function save()
-  if has_more and call('ZCARD', ENTRIES) <= 1 then
+-- Writes the head if anything has changed, even just an entry, so that it outlives the entries. The
+-- head is kept until the clock has passed its token. If it expired sooner, tokens would decrease.
+local function save_head()
+  -- The set is empty if only the FORMAT member is left.
+  if has_entries and call('ZCARD', ENTRIES) <= 1 then
     call('DEL', ENTRIES)
-    has_more, is_changed = false, true
+    has_entries, is_changed = false, true
   end
   if not is_changed then return end
-  local entry, ahead = exclusive or lost, token - now
-  local head = FORMAT .. ' ' .. token .. (has_more and ' +' or ' -') .. (entry and ' ' .. entry.text or '')
-  call('SET', HEAD, head, 'PX', ahead > 0 and remember + ahead or remember)
+
+  local entry, ahead = exclusive or expired, token - now
+  local head = FORMAT .. ' ' .. token .. (has_entries and ' +' or ' -')
+    .. (entry and ' ' .. entry.text or '')
+  call('SET', HEAD, head, 'PX', ahead > 0 and keep_tokens + ahead or keep_tokens)
   is_changed = false
 end
 
-local function drop(entry)
-  if entry == exclusive or entry == lost then exclusive, lost = nil, nil end
+local function remove_entry(entry)
+  if entry == exclusive or entry == expired then exclusive, expired = nil, nil end
   if entry.member then call('ZREM', ENTRIES, entry.member, entry.id .. ' ' .. entry.member) end
   entry.member, is_changed = nil, true
 end
 
--- Writes a new or changed entry. ENTRIES expires with its last one, because the sidecars that would remove them may be gone.
--- The member FORMAT keeps the set from vanishing within a script, after which a Cluster that moves its slot would refuse commands.
-local function put(e)
-  drop(e)
-  local till = e.till .. ''
-  e.text = table.concat({ till, e.since, e.note, e.idle, e.mode, e.ttl, e.id, e.channel, e.owner }, ' ')
-  if e.kind == HOLD and e.mode == 'x' then
-    exclusive = e
+-- Stores a new or changed entry: an exclusive hold in the head, anything else in ENTRIES.
+local function write_entry(entry)
+  remove_entry(entry)
+
+  local expiry = entry.expiry .. ''
+  entry.text = table.concat({
+    expiry, entry.since, entry.extra, entry.idle, entry.mode, entry.ttl, entry.id, entry.channel,
+    entry.owner,
+  }, ' ')
+  if entry.kind == HOLD and entry.mode == 'x' then
+    exclusive = entry
     return
   end
-  if not has_more and call('ZCARD', ENTRIES) > 0 then
-    -- The head of these entries was deleted or evicted, and the key may have been granted since.
-    if not call('ZSCORE', ENTRIES, FORMAT) then refuse_format() end
+
+  if not has_entries and call('ZCARD', ENTRIES) > 0 then
+    -- These entries are stale: their head was deleted or evicted, and the key may have been granted
+    -- since.
+    if not call('ZSCORE', ENTRIES, FORMAT) then raise_format_error() end
     call('DEL', ENTRIES)
   end
-  local time = string.sub('0000000000000' .. (e.kind == PLACE and e.since or till), -13)
-  e.member, has_more = e.kind .. time .. e.id .. ' ' .. e.text, true
-  call('ZADD', ENTRIES, '0', FORMAT, '0', e.member, '0', e.id .. ' ' .. e.member)
-  local needed = e.kind == HOLD and e.till + MAX_DELAY or e.till
-  if call('PEXPIRETIME', ENTRIES) < needed then call('PEXPIREAT', ENTRIES, needed) end
+
+  local time = string.sub('0000000000000' .. (entry.kind == QUEUED and entry.since or expiry), -13)
+  entry.member, has_entries = entry.kind .. time .. entry.id .. ' ' .. entry.text, true
+  -- The FORMAT member keeps the set from disappearing in the middle of a script. If it did, a
+  -- cluster that is migrating the hash slot would refuse the script's remaining commands.
+  call('ZADD', ENTRIES, '0', FORMAT, '0', entry.member, '0', entry.id .. ' ' .. entry.member)
+
+  -- The set expires with its last entry, because the sidecars that would clean it up may be gone.
+  local keep_until = entry.kind == HOLD and entry.expiry + MAX_LOCK_DELAY or entry.expiry
+  if call('PEXPIRETIME', ENTRIES) < keep_until then call('PEXPIREAT', ENTRIES, keep_until) end
 end
 
--- The first live entry of a kind, or with an id, that `is_it` accepts. Holds and tombstones are in the order of their ends, places
--- in that of their arrivals. It removes the expired entries on its way, but reads at most `pages` times four.
-local function first(prefix, is_it, pages)
-  local after = has_more and prefix
-  for _ = 1, pages or math.huge do
+-- Returns the first live entry that has this prefix (a kind, or "<id> ") and satisfies the optional
+-- predicate. Holds and tombstones are sorted by expiry, and queue entries by arrival.
+--
+-- Expired entries are removed along the way. At most `max_pages` pages of four members are read.
+local function find_first(prefix, predicate, max_pages)
+  local after = has_entries and prefix
+  for _ = 1, max_pages or math.huge do
     if not after then return nil end
-    local members = call('ZRANGE', ENTRIES, '(' .. after, '(' .. prefix .. '~', 'BYLEX', 'LIMIT', '0', '4')
+
+    local members =
+      call('ZRANGE', ENTRIES, '(' .. after, '(' .. prefix .. '~', 'BYLEX', 'LIMIT', '0', '4')
     for _, found_member in ipairs(members) do
       local member, kind, text = match(found_member, '(([hqt])%x+ (.*))')
-      local entry = parse(text, kind, member)
-      if entry.till <= now then
-        drop(entry)
-        if kind == HOLD and not (lost and lost.till > entry.till) then lost = entry end
-      elseif not is_it or is_it(entry) then
+      local entry = parse_entry(text, kind, member)
+      if entry.expiry <= now then
+        remove_entry(entry)
+        if kind == HOLD and not (expired and expired.expiry > entry.expiry) then expired = entry end
+      elseif not predicate or predicate(entry) then
         return entry
       end
     end
+
     after = members[4]
   end
 end
 
--- The hold, place or tombstone of an attempt: it has at most one.
-local function find(id)
+-- Returns the hold, queue entry or tombstone of an attempt. An attempt has at most one of them.
+local function find_entry(id)
   if exclusive and exclusive.id == id then return exclusive end
-  return first(id .. ' ')
+  return find_first(id .. ' ')
 end
 
 local function find_hold(id)
-  local entry = find(id)
+  local entry = find_entry(id)
   return entry and entry.kind == HOLD and entry
 end
 
@@ -111,39 +140,49 @@ local function conflicts(one, other)
   return one.mode == 'x' or other.mode == 'x'
 end
 
--- The token after the last one: the caller's proposal within the tolerance of this clock, or the clock.
+-- Returns the caller's proposal, clamped to CLOCK_TOLERANCE around the server's clock, or the clock
+-- itself if there is no proposal. The result is always larger than the last token.
 local function next_token(proposed)
-  return math.max(token + 1, math.min(math.max(proposed or now, now - TOLERANCE), now + TOLERANCE))
+  return math.max(
+    token + 1,
+    math.min(math.max(proposed or now, now - CLOCK_TOLERANCE), now + CLOCK_TOLERANCE)
+  )
 end
 
-local function assign(hold, number)
-  if number > MAX_TOKEN then
+local function assign_token(hold, new_token)
+  if new_token > MAX_TOKEN then
     error(redis.error_reply('PAWLCLOCK the clock of the server, or the last token of the key, is beyond the range of tokens'))
   end
-  token = number == now and now_text or number .. ''
-  hold.note = hold.mode == 's' and token or '-'
+
+  token = new_token == now and now_text or new_token .. ''
+  hold.extra = hold.mode == 's' and token or '-'
 end
 
 local function token_of(hold)
-  return hold.mode == 's' and hold.note or token
+  return hold.mode == 's' and hold.extra or token
 end
 
--- A call that arrives late must not shorten a hold, so the rest of its time counts if that is longer than the claim's ttl. After
--- the clock was set back the rest is too long, so at most the last ttl of it counts.
-local function extend(hold, ttl, owner)
-  local left = math.min(hold.till - now, hold.ttl)
-  hold.ttl = left > ttl + 0 and left or ttl
-  hold.till, hold.owner = now + hold.ttl, owner
-  put(hold)
+-- Extends a hold. A delayed call must not shorten it, so the remaining time is used if it is longer
+-- than `ttl`. The remaining time is capped at the previous ttl, because it is too long after the
+-- clock has been set back.
+local function extend_hold(hold, ttl, owner)
+  local remaining = math.min(hold.expiry - now, hold.ttl)
+  hold.ttl = remaining > ttl + 0 and remaining or ttl
+  hold.expiry, hold.owner = now + hold.ttl, owner
+  write_entry(hold)
 end
 
--- " MODE AGE" of the oldest place that a hold blocks, or an empty text.
-local function wanted(hold)
-  local place = has_more and first(PLACE, function(place) return conflicts(place, hold) end)
-  return place and ' ' .. place.mode .. ' ' .. math.max(now - place.since, 0) or ''
+-- Returns " MODE AGE" for the oldest waiter that a hold blocks, or an empty string.
+local function format_blocked_waiter(hold)
+  local waiter = has_entries
+    and find_first(QUEUED, function(queued) return conflicts(queued, hold) end)
+  return waiter and ' ' .. waiter.mode .. ' ' .. math.max(now - waiter.since, 0) or ''
 end
 
--- "MODE TOKEN HELD_FOR EXPIRES_IN IDLE OWNER"
-local function show(hold)
-  return table.concat({ hold.mode, token_of(hold), math.max(now - hold.since, 0), hold.till - now, hold.idle, hold.owner }, ' ')
+-- Returns "MODE TOKEN HELD_FOR EXPIRES_IN IDLE OWNER".
+local function format_holder(hold)
+  return table.concat({
+    hold.mode, token_of(hold), math.max(now - hold.since, 0), hold.expiry - now, hold.idle,
+    hold.owner,
+  }, ' ')
 end

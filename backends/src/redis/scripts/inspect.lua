@@ -1,8 +1,11 @@
 
--- Returns a line with the number of waiters, and one for each holder. Expired entries stay, because reading changes nothing.
-drop = function() end
-load(call('GET', HEAD))
-local lines = { 0, exclusive and show(exclusive) }
-first(HOLD, function(hold) lines[#lines + 1] = show(hold) end)
-first(PLACE, function() lines[1] = lines[1] + 1 end)
+-- Returns one line with the number of waiters, followed by one line for each holder.
+
+-- This script is read-only, so find_first() must not remove expired entries.
+remove_entry = function() end
+load_head(call('GET', HEAD))
+
+local lines = { 0, exclusive and format_holder(exclusive) }
+find_first(HOLD, function(hold) lines[#lines + 1] = format_holder(hold) end)
+find_first(QUEUED, function() lines[1] = lines[1] + 1 end)
 return table.concat(lines, '\n')

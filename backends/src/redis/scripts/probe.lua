@@ -1,9 +1,13 @@
 
--- Runs every command that the other scripts use, on the keys of a lock that cannot exist. So a command that the ACL forbids is
--- found at the start, and not within an acquire. ARGV: remember, channel. Returns "CLOCK 1", or "CLOCK 0" if hints cannot be sent.
-call('SET', HEAD, 'probe', 'PX', remember)
+-- Runs every command that the other scripts use, on the keys of a lock that cannot exist. This way
+-- a command that the ACL forbids is detected at startup instead of during an acquire.
+--
+-- ARGV: keep_tokens, the sidecar's channel.
+-- Returns "CLOCK 1", or "CLOCK 0" if hints cannot be published.
+call('SET', HEAD, 'probe', 'PX', keep_tokens)
 call('GET', HEAD)
 call('DEL', HEAD)
+
 call('ZADD', ENTRIES, 0, 'probe')
 call('PEXPIREAT', ENTRIES, now + 60000)
 call('PEXPIRETIME', ENTRIES)
@@ -12,4 +16,6 @@ call('ZCARD', ENTRIES)
 call('ZLEXCOUNT', ENTRIES, '-', '+')
 call('ZRANGE', ENTRIES, 0, -1)
 call('ZREM', ENTRIES, 'probe')
-return now .. (type(redis.pcall('PUBLISH', 'pawl:ch:' .. ARGV[2], '')) == 'number' and ' 1' or ' 0')
+
+return now
+  .. (type(redis.pcall('PUBLISH', 'pawl:ch:' .. ARGV[2], '')) == 'number' and ' 1' or ' 0')

@@ -1,97 +1,142 @@
 
--- Sends a hint (backend/hint.rs), and returns whether it was received. An ACL may forbid hints; that must not fail the call.
+-- Publishes a hint (see backends/src/hint.rs) to the entry's sidecar, or an empty message if `hint`
+-- is nil. Returns whether it had a receiver. An ACL may forbid PUBLISH, which must not fail the
+-- call.
 local function publish(entry, hint)
-  local receivers = redis.pcall('PUBLISH', 'pawl:ch:' .. entry.channel, hint and hint .. ' ' .. match(HEAD, '|(.*)}$') or '')
+  local receivers = redis.pcall(
+    'PUBLISH', 'pawl:ch:' .. entry.channel, hint and hint .. ' ' .. match(HEAD, '|(.*)}$') or ''
+  )
   return type(receivers) == 'number' and receivers > 0
 end
 
--- Turns an attempt, or its place, into a hold.
+-- Turns an attempt or a queue entry into a hold.
 local function grant(entry, proposed)
-  assign(entry, next_token(proposed))
-  entry.kind, entry.since, entry.till, lost = HOLD, now_text, now + entry.ttl, nil
-  put(entry)
+  assign_token(entry, next_token(proposed))
+  entry.kind, entry.since, entry.expiry, expired = HOLD, now_text, now + entry.ttl, nil
+  write_entry(entry)
 end
 
--- Grants the free key to a place, and sends its sidecar the token. Returns false if the place does not allow that, or if its
--- sidecar is not connected. The grant stands whether or not the hint arrives, so an empty one finds out first whether there is a
--- receiver.
-local function hand_over(place)
-  local request, delay = match(place.note, '(%d+),(%d+)')
-  if not request or (lost and lost.till + delay > now) or next_token() > MAX_TOKEN or not publish(place) then return false end
-  grant(place)
-  save()
-  local behind = wanted(place)
-  publish(place, 'G ' .. place.id .. ' ' .. request .. ' ' .. token .. (behind == '' and ' - 0' or behind))
+-- Grants the free key to a waiter, and sends the token to its sidecar. Returns false if the waiter
+-- cannot receive a handover now, or if its sidecar is not connected.
+--
+-- The grant is valid whether or not the hint arrives, so an empty message is published first to
+-- check that there is a receiver.
+local function hand_over(waiter)
+  local sequence, lock_delay = match(waiter.extra, '(%d+),(%d+)')
+  if not sequence
+    or (expired and expired.expiry + lock_delay > now)
+    or next_token() > MAX_TOKEN
+    or not publish(waiter)
+  then
+    return false
+  end
+
+  grant(waiter)
+  save_head()
+
+  local behind = format_blocked_waiter(waiter)
+  publish(
+    waiter,
+    'G ' .. waiter.id .. ' ' .. sequence .. ' ' .. token .. (behind == '' and ' - 0' or behind)
+  )
   return true
 end
 
--- Gives the free key to the exclusive place at the head, or notifies the places at the head that no holder blocks, except that
--- of the attempt `asking`.
-local function wake(asking)
+-- Hands a free key over to the first waiter, if that waiter is exclusive. Otherwise, or if that
+-- fails, sends a hint to the waiters at the front of the queue that no holder blocks. The attempt
+-- `caller_id` is skipped, because it gets the script's reply.
+local function wake_waiters(caller_id)
   if exclusive then return end
-  local is_free = not first(HOLD)
-  first(PLACE, function(place)
-    if place.mode == 'x' and not is_free then return true end
+
+  local is_free = not find_first(HOLD)
+  find_first(QUEUED, function(waiter)
+    if waiter.mode == 'x' and not is_free then return true end
+
     is_free = false
-    if place.id ~= asking and not hand_over(place) then publish(place, 'T') end
-    return place.mode == 'x'
+    if waiter.id ~= caller_id and not hand_over(waiter) then publish(waiter, 'T') end
+    return waiter.mode == 'x'
   end)
 end
 
--- When the holds that block an attempt end, or the lock delay does, or the place ahead; nil if the key is free for it. Holders
--- learn of an attempt that waits.
-local function obstacle(attempt, order, age, delay)
-  local till
-  local function note(hold)
+-- Returns the time until which an attempt is blocked by holds, by the lock delay or by an earlier
+-- waiter, or nil if it can be granted now. If the attempt waits (`age` is set), the holders that
+-- block it are notified.
+local function blocked_until(attempt, order, age, lock_delay)
+  local until_time
+  local function check_hold(hold)
     if not conflicts(hold, attempt) then return true end
-    till = hold.till
+    until_time = hold.expiry
     if age then publish(hold, 'W ' .. attempt.mode .. ' ' .. age) end
   end
-  if exclusive then note(exclusive) else first(HOLD, note) end
-  if till then return till end
-  if lost and lost.till + delay > now then return lost.till + delay end
-  -- Without an order, new shared holders would keep an exclusive waiter from the key for ever.
+  if exclusive then check_hold(exclusive) else find_first(HOLD, check_hold) end
+  if until_time then return until_time end
+
+  if expired and expired.expiry + lock_delay > now then return expired.expiry + lock_delay end
+
+  -- Without FIFO order, only an exclusive attempt may skip the queue. If shared attempts could too,
+  -- they would starve an exclusive waiter.
   if order ~= 'fifo' and attempt.mode == 'x' then return nil end
-  first(PLACE, function(place)
-    local later = place.since - attempt.since
-    if later > 0 or (later == 0 and place.id >= attempt.id) then return true end
-    till = conflicts(place, attempt) and place.till or nil
-    return till
+
+  find_first(QUEUED, function(waiter)
+    local later_by = waiter.since - attempt.since
+    if later_by > 0 or (later_by == 0 and waiter.id >= attempt.id) then return true end
+
+    until_time = conflicts(waiter, attempt) and waiter.expiry or nil
+    return until_time
   end)
-  return till
+  return until_time
 end
 
--- `terms` is "ORDER DELAY", and "AGE KEEP REQUEST" if the attempt waits. `proposed` is a token if several nodes decide. Returns
--- "granted TOKEN PREVIOUS [MODE AGE]", with 0 for an unknown previous token, or "busy [AHEAD RETRY_IN [HOLDER]]", and the id.
-local function acquire(claim, terms, proposed)
-  local attempt = parse('0 0 - ' .. claim)
-  local order, delay, waits = match(terms, '^(%a+) (%d+)(.*)')
-  local age, keep, request = match(waits, '(%d+) (%d+) (%d+)')
-  local own, previous = find(attempt.id), token
-  if own and own.kind == TOMBSTONE then return 'busy', attempt.id end
-  if own and own.kind == HOLD then
-    own.idle = attempt.idle
-    extend(own, attempt.ttl, attempt.owner)
-    return 'granted ' .. token_of(own) .. ' 0' .. wanted(own), attempt.id
+-- Tries to acquire the lock.
+--
+-- `options` is "ORDER DELAY", followed by "AGE ENTRY_TTL SEQUENCE" if the attempt waits. `proposed`
+-- is the caller's proposal for the token, if this server is a Redlock node.
+--
+-- Returns the reply and the attempt's id. The reply is "granted TOKEN PREVIOUS [MODE AGE]", where
+-- PREVIOUS is 0 if the previous token is unknown, or "busy [AHEAD RETRY_IN [HOLDER]]".
+local function acquire(claim, options, proposed)
+  local attempt = parse_entry('0 0 - ' .. claim)
+  local order, lock_delay, queue_options = match(options, '^(%a+) (%d+)(.*)')
+  local age, entry_ttl, sequence = match(queue_options, '(%d+) (%d+) (%d+)')
+
+  -- The attempt may already have been abandoned, granted or queued.
+  local existing, previous = find_entry(attempt.id), token
+  if existing and existing.kind == TOMBSTONE then return 'busy', attempt.id end
+  if existing and existing.kind == HOLD then
+    existing.idle = attempt.idle
+    extend_hold(existing, attempt.ttl, attempt.owner)
+    return 'granted ' .. token_of(existing) .. ' 0' .. format_blocked_waiter(existing), attempt.id
   end
-  if own then drop(own) end
-  -- The arrival of its caller. A place that the attempt had already keeps the earlier date.
-  attempt.since = age and math.min(math.max(now - age, 0), own and own.since or now) .. '' or now_text
-  local till = obstacle(attempt, order, age, delay)
-  if not till then
+  if existing then remove_entry(existing) end
+
+  -- Backdate the attempt to its caller's arrival, or to its previous queue entry if that is
+  -- earlier.
+  attempt.since = age
+    and math.min(math.max(now - age, 0), existing and existing.since or now) .. ''
+    or now_text
+
+  local retry_at = blocked_until(attempt, order, age, lock_delay)
+  if not retry_at then
     grant(attempt, proposed)
-    wake(attempt.id)
-    return 'granted ' .. token .. ' ' .. previous .. wanted(attempt), attempt.id
+    wake_waiters(attempt.id)
+    return 'granted ' .. token .. ' ' .. previous .. format_blocked_waiter(attempt), attempt.id
   end
+
   if age then
-    attempt.kind, attempt.till = PLACE, now + keep
-    -- One node of a quorum cannot grant the key. A shared hold needs a token that is newer than the requests of its leases.
-    if attempt.mode == 'x' and not proposed then attempt.note = request .. ',' .. delay end
-    put(attempt)
+    attempt.kind, attempt.expiry = QUEUED, now + entry_ttl
+    -- Allow a handover, with two exceptions: a single Redlock node cannot grant the key, and a
+    -- shared hold needs a token that is newer than the requests of its leases.
+    if attempt.mode == 'x' and not proposed then attempt.extra = sequence .. ',' .. lock_delay end
+    write_entry(attempt)
   end
-  -- The attempt gave up its place, or polls: the head of the queue may have missed its hint.
-  if own then wake(attempt.id) end
-  local ahead = has_more and call('ZLEXCOUNT', ENTRIES, '(' .. PLACE, '(' .. (attempt.member or PLACE .. '~')) or 0
-  local holder = exclusive or first(HOLD)
-  return 'busy ' .. ahead .. ' ' .. till - now .. (holder and ' ' .. show(holder) or ''), attempt.id
+
+  -- The attempt has left the queue or is polling. The first waiter may have missed its hint.
+  if existing then wake_waiters(attempt.id) end
+
+  local ahead = has_entries
+    and call('ZLEXCOUNT', ENTRIES, '(' .. QUEUED, '(' .. (attempt.member or QUEUED .. '~'))
+    or 0
+  local holder = exclusive or find_first(HOLD)
+  return 'busy ' .. ahead .. ' ' .. retry_at - now .. (holder and ' ' .. format_holder(holder) or ''),
+    attempt.id
 end

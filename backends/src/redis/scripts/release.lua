@@ -1,15 +1,20 @@
 
--- ARGV: remember, id, and optionally the arguments of acquire() for the next attempt.
--- Returns 1 if the hold existed and 0 otherwise, and then the answer to the next attempt.
-load(found)
-local own, answer, asking = find(ARGV[2]), nil, nil
--- An exclusive hold can be released after its expiry, until the next grant: its holder has finished, so no lock delay is needed.
-local is_late = lost and lost.mode == 'x' and lost.id == ARGV[2]
-local was_owner = is_late or (own and own.kind == HOLD)
-if is_late then drop(lost) end
--- At a node of a quorum the attempt may only have waited.
-if own and own.kind ~= TOMBSTONE then drop(own) end
-if ARGV[3] then answer, asking = acquire(unpack(ARGV, 3)) end
-if was_owner or answer then wake(asking) end
-save()
-return (was_owner and '1' or '0') .. (answer and ' ' .. answer or '')
+-- ARGV: keep_tokens, the hold's id, and optionally the arguments of acquire() for the next attempt.
+-- Returns 1 if the hold existed and 0 otherwise, followed by the reply to the next attempt.
+load_head(stored_head)
+local existing, next_reply, next_id = find_entry(ARGV[2]), nil, nil
+
+-- An expired exclusive hold can still be released until the next grant. The release shows that its
+-- holder has finished, so no lock delay is needed.
+local is_late = expired and expired.mode == 'x' and expired.id == ARGV[2]
+local was_owner = is_late or (existing and existing.kind == HOLD)
+if is_late then remove_entry(expired) end
+
+-- On a Redlock node, the attempt may have a queue entry instead of a hold.
+if existing and existing.kind ~= TOMBSTONE then remove_entry(existing) end
+
+if ARGV[3] then next_reply, next_id = acquire(unpack(ARGV, 3)) end
+if was_owner or next_reply then wake_waiters(next_id) end
+
+save_head()
+return (was_owner and '1' or '0') .. (next_reply and ' ' .. next_reply or '')

@@ -1,9 +1,10 @@
--- The common case, as in acquire_free.lua: an exclusive hold without waiters ends, without a next attempt. It needs no clock.
-local found = redis.call('GET', KEYS[1])
-if found and not ARGV[3] then
-  local free, id = string.match(found, '^(pawl1 %d+ %-) %d+ %d+ %- . x %d+ (%x+)')
+-- The fast path of a release (compare acquire_free.lua): the hold is exclusive, and there are no
+-- waiters and no next attempt. This needs no clock, so it runs before the prelude.
+local stored_head = redis.call('GET', KEYS[1])
+if stored_head and not ARGV[3] then
+  local free_head, id = string.match(stored_head, '^(pawl1 %d+ %-) %d+ %d+ %- . x %d+ (%x+)')
   if id == ARGV[2] then
-    redis.call('SET', KEYS[1], free, 'KEEPTTL')
+    redis.call('SET', KEYS[1], free_head, 'KEEPTTL')
     return '1'
   end
 end

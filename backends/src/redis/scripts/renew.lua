@@ -1,30 +1,41 @@
 
--- KEYS: the two keys of each lock. ARGV: remember, and for each lock its claim without IDLE. A hold that needs a new token has the
--- caller's proposal or "clock" before that. Returns a line for each lock: "extended TOKEN [MODE AGE]" with 0 for a token that is
--- kept, or "ended": such a hold is never taken anew. "failed" means that the hold must be renewed alone to see why.
+-- Renews one or more holds.
+--
+-- KEYS: the head and the entries of each lock.
+-- ARGV: keep_tokens, then each lock's CLAIM without IDLE. If a hold needs a new token, its claim is
+-- prefixed with the caller's proposal or with "clock".
+--
+-- Returns one line for each lock:
+-- * "extended TOKEN [MODE AGE]", where TOKEN is 0 if the hold keeps its token.
+-- * "ended" if the hold no longer exists. A renewal never acquires it again.
+-- * "failed" after an error. The caller must renew that hold on its own to see the error.
 local function renew(request, head)
   local proposed, ttl, id, owner = match(request, '^(%w-) ?[xs] (%d+) (%x+) %x+ (.*)')
-  load(head)
-  local hold, answer = find_hold(id), 'ended'
+  load_head(head)
+
+  local hold, reply = find_hold(id), 'ended'
   if hold then
-    if proposed ~= '' then assign(hold, next_token(tonumber(proposed))) end
-    extend(hold, ttl, owner)
-    answer = 'extended ' .. (proposed == '' and '0' or token) .. wanted(hold)
+    if proposed ~= '' then assign_token(hold, next_token(tonumber(proposed))) end
+    extend_hold(hold, ttl, owner)
+    reply = 'extended ' .. (proposed == '' and '0' or token) .. format_blocked_waiter(hold)
   end
-  save()
-  return answer
+
+  save_head()
+  return reply
 end
 
-local function renew_any(request)
-  local answer, head = renew_free(request)
-  return answer or renew(request, head)
+local function renew_in_batch(request)
+  local reply, head = renew_uncontended(request)
+  return reply or renew(request, head)
 end
 
-if #KEYS == 2 then return renew(ARGV[2], found) end
-local answers = {}
+-- For a single lock, renew_free.lua has already tried the fast path.
+if #KEYS == 2 then return renew(ARGV[2], stored_head) end
+
+local replies = {}
 for i = 1, #KEYS / 2 do
   HEAD, ENTRIES = KEYS[2 * i - 1], KEYS[2 * i]
-  local is_answered, answer = pcall(renew_any, ARGV[i + 1])
-  answers[i] = is_answered and answer or 'failed'
+  local ok, reply = pcall(renew_in_batch, ARGV[i + 1])
+  replies[i] = ok and reply or 'failed'
 end
-return table.concat(answers, '\n')
+return table.concat(replies, '\n')

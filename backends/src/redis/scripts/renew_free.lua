@@ -1,19 +1,27 @@
 
--- The common case, as in acquire_free.lua: an exclusive hold without waiters keeps its ttl, its owner and its token. Returns the
--- answer, or nil and the head.
-local function renew_free(request)
+-- The fast path of a renewal (compare acquire_free.lua): the hold is exclusive, has no waiters, and
+-- keeps its ttl, owner and token. Returns the reply, or nil and the head if this does not apply.
+local function renew_uncontended(request)
   local head = call('GET', HEAD)
-  local before, token, till, after, ttl = match(head or '', '^(pawl1 (%d+) %- )(%d+)( %d+ %- . )x (%d+)')
-  if not before or string.sub(head, #before + #till + #after + 1) ~= request or till + 0 <= now or token + 0 > now then
+
+  -- `before` and `after` surround the expiry. The rest of the head must equal the request.
+  local before, token, expiry, after, ttl =
+    match(head or '', '^(pawl1 (%d+) %- )(%d+)( %d+ %- . )x (%d+)')
+  if not before
+    or string.sub(head, #before + #expiry + #after + 1) ~= request
+    or expiry + 0 <= now
+    or token + 0 > now
+  then
     return nil, head
   end
-  call('SET', HEAD, before .. now + ttl .. after .. request, 'PX', remember)
+
+  call('SET', HEAD, before .. now + ttl .. after .. request, 'PX', keep_tokens)
   return 'extended 0'
 end
 
-local found
+local stored_head
 if #KEYS == 2 then
-  local answer
-  answer, found = renew_free(ARGV[2])
-  if answer then return answer end
+  local reply
+  reply, stored_head = renew_uncontended(ARGV[2])
+  if reply then return reply end
 end

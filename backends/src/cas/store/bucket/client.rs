@@ -1,4 +1,4 @@
-//! The client of `object_store` for a policy. It is made anew when the policy's secret files change.
+//! The `object_store` client of a policy, which is rebuilt when the policy's secret files change.
 
 use std::sync::Arc;
 
@@ -19,10 +19,11 @@ use crate::{Login, cas::server_clock::ServerClock, connection::pool::causes};
 
 type Objects = Arc<dyn ObjectStore>;
 
+/// Builds and caches the `object_store` client for one bucket.
 pub(super) struct Client {
     pub(super) config: BucketConfig,
     pub(super) server_clock: Arc<ServerClock>,
-    /// With the version of the files that it was made from.
+    /// The current client, and the version of the secret files that it was built from.
     made: Mutex<Option<(Option<Fingerprint>, Objects)>>,
 }
 
@@ -35,39 +36,47 @@ impl Client {
         }
     }
 
-    /// The scheme of the URL, and the bucket's name.
+    /// Returns the scheme of the bucket's URL, and the bucket's name.
     pub(super) fn bucket(&self) -> (&str, &str) {
         let (scheme, rest) = self.config.url.split_once("://").unwrap_or_default();
         (scheme, rest.split('/').next().unwrap_or_default())
     }
 
+    /// Returns the cached client, or builds one with the current credentials.
     pub(super) fn objects(&self) -> Result<Objects, BackendError> {
-        let mut made = self.made.lock();
-        if let Some((_, objects)) = &*made {
-            return Ok(Arc::clone(objects));
+        let mut cached = self.made.lock();
+        if let Some((_, store)) = &*cached {
+            return Ok(Arc::clone(store));
         }
-        let files = (self.config.files)();
-        // The library's message may quote the credentials.
-        let objects = self.make((self.config.login)()?).map_err(|_| {
+
+        let files_version = (self.config.files)();
+        // The library's error is dropped, because its message may quote the credentials.
+        let store = self.make((self.config.login)()?).map_err(|_| {
             let message = "the credentials of the bucket cannot be used: gs:// needs the JSON key of a service account as the password, \
                            az:// the storage account as the username and its key as the password";
             BackendError::not_applied(ErrorCategory::Config, message)
         })?;
-        *made = Some((files, Arc::clone(&objects)));
-        Ok(objects)
+
+        *cached = Some((files_version, Arc::clone(&store)));
+        Ok(store)
     }
 
-    /// Has the next request use the secret files as they are now.
+    /// Drops the cached client if the secret files have changed, so that the next request uses the
+    /// new ones.
     pub(super) fn reload(&self) {
-        let files = (self.config.files)();
-        self.made.lock().take_if(|(used, _)| *used != files);
+        let files_version = (self.config.files)();
+        self.made
+            .lock()
+            .take_if(|(built_from, _)| *built_from != files_version);
     }
 
-    /// Converts the error of a request.
+    /// Converts the error of a request, and checks for new credentials in case they caused it.
     pub(super) fn failed(&self, error: &Error) -> BackendError {
         self.reload();
-        let known = causes(error).find_map(|cause| cause.downcast_ref::<BackendError>());
-        known.cloned().unwrap_or_else(|| {
+
+        // The transport's errors are already classified, and `object_store` has only wrapped them.
+        let transport_error = causes(error).find_map(|cause| cause.downcast_ref::<BackendError>());
+        transport_error.cloned().unwrap_or_else(|| {
             let message = format!(
                 "{} does not answer as a bucket does: check endpoint and credentials ({error})",
                 self.config.url
@@ -86,10 +95,11 @@ impl Client {
         } = &self.config;
         let (scheme, bucket) = self.bucket();
         let transport = Transport::new(Arc::clone(tls), bucket, Arc::clone(&self.server_clock));
-        let once = RetryConfig {
+        let no_retries = RetryConfig {
             max_retries: 0,
             ..RetryConfig::default()
         };
+
         Ok(match scheme {
             "gs" => {
                 let mut builder = login.map_or_else(GoogleCloudStorageBuilder::from_env, |login| {
@@ -99,7 +109,7 @@ impl Client {
                 if let Some(endpoint) = endpoint {
                     builder = builder.with_base_url(endpoint);
                 }
-                builder = builder.with_bucket_name(bucket).with_retry(once);
+                builder = builder.with_bucket_name(bucket).with_retry(no_retries);
                 Arc::new(builder.with_http_connector(transport).build()?)
             }
             "az" => {
@@ -112,7 +122,7 @@ impl Client {
                         .with_access_key(login.password.expose()),
                 };
                 builder = builder.with_endpoint(endpoint);
-                builder = builder.with_container_name(bucket).with_retry(once);
+                builder = builder.with_container_name(bucket).with_retry(no_retries);
                 Arc::new(builder.with_http_connector(transport).build()?)
             }
             _ => {
@@ -122,7 +132,8 @@ impl Client {
                         .with_secret_access_key(login.password.expose())
                 });
                 if let Some(endpoint) = endpoint {
-                    // This setting goes before all endpoints in the environment.
+                    // Unlike `with_endpoint`, this setting takes precedence over every endpoint in
+                    // the environment.
                     builder = builder
                         .with_config(object_store::aws::AmazonS3ConfigKey::S3Endpoint, endpoint);
                 }
@@ -131,7 +142,7 @@ impl Client {
                 }
                 builder = builder
                     .with_bucket_name(bucket)
-                    .with_retry(once)
+                    .with_retry(no_retries)
                     .with_disable_bulk_delete(true);
                 Arc::new(builder.with_http_connector(transport).build()?)
             }

@@ -1,4 +1,5 @@
-//! Tries whether the server checks the conditions of writes and deletions. Some clones of S3 ignore them and answer "done".
+//! Tests that the server enforces the preconditions of writes and deletions. Some S3-compatible
+//! servers ignore them and report success.
 
 use object_store::path::Path;
 use pawl_crds::conditions::reasons;
@@ -11,8 +12,11 @@ use pawl_lock::{
 use super::BucketStore;
 
 impl BucketStore {
+    /// Fails if the server does not support conditional writes, and returns a finding if unused
+    /// objects cannot be deleted.
     pub(super) async fn findings(&self) -> Result<Vec<Finding>, BackendError> {
         self.must_be_safe().await?;
+
         let message = "the objects of unused keys stay in the bucket, because the sidecar may not delete them, or because the \
                        server does not compare versions at a deletion or after one: use a bounded set of keys, and let a lifecycle \
                        rule expire the objects heartbeat.* after a day";
@@ -21,7 +25,9 @@ impl BucketStore {
             is_fatal: false,
             message: message.to_owned(),
         };
-        // Locks work without the answer, so the next check asks again after an error.
+
+        // Locks work without deletions, so an error is ignored here. The next check repeats the
+        // probe.
         Ok(if self.can_delete().await.unwrap_or(true) {
             Vec::new()
         } else {
@@ -29,7 +35,8 @@ impl BucketStore {
         })
     }
 
-    /// An error unless the server refuses to create an object twice, and to write on another version.
+    /// Fails unless the server refuses to create an object twice and to overwrite a version other
+    /// than the expected one. Only success is cached.
     pub(super) async fn must_be_safe(&self) -> Result<(), BackendError> {
         let probe = || async {
             let path = self.folder.clone().join("probe");
@@ -38,6 +45,7 @@ impl BucketStore {
             if !creates_twice && !self.accepts(&path, Some(&stale())).await? {
                 return self.must_accept_updates(&path).await;
             }
+
             let message = "the bucket's server accepts a write whose condition (If-Match, If-None-Match) does not hold, so a key \
                            could have two holders: use a server with conditional writes";
             Err(BackendError::not_applied(ErrorCategory::Unsafe, message)
@@ -46,52 +54,67 @@ impl BucketStore {
         self.is_safe.get_or_try_init(probe).await.copied()
     }
 
-    /// An error if a clone of S3 refuses the right version too. No lock could be released there.
+    /// Fails if an S3-compatible server rejects a write even with the correct version. No lock
+    /// could ever be released on such a server.
     async fn must_accept_updates(&self, path: &Path) -> Result<(), BackendError> {
         if self.client.config.endpoint.is_none() {
             return Ok(());
         }
-        let version =
+
+        let read_version =
             || async { Ok::<_, BackendError>(self.get(path).await?.map(|stored| stored.version)) };
-        let known = version().await?;
-        // Another sidecar may have written in between.
-        if self.accepts(path, known.as_ref()).await? || version().await? != known {
+        let version = read_version().await?;
+        // A rejection is legitimate if another sidecar has written the object in between.
+        if self.accepts(path, version.as_ref()).await? || read_version().await? != version {
             return Ok(());
         }
+
         let message = "the bucket's server refuses a write whose condition (If-Match) holds: use a server with conditional writes";
         Err(BackendError::not_applied(ErrorCategory::Config, message)
             .with_reason(reasons::VERSION_UNSUPPORTED))
     }
 
-    /// Whether the server deletes no other version than the one that is named, and refuses a write on a deleted one.
+    /// Returns whether deleting records is safe: the server deletes only the expected version, and
+    /// rejects a write that expects a deleted version.
     pub(super) async fn can_delete(&self) -> Result<bool, BackendError> {
         let probe = || async {
             let path = self
                 .folder
                 .clone()
                 .join(format!("probe.{:x}", rand::random::<u64>()));
-            // Without the permission the object would stay.
+
+            // Check the permission to delete first. Without it, the probe's object would be left
+            // behind.
             self.remove(&path, None).await?;
             let version = self.put(&path, b"{}".into(), None).await?;
-            let tried = async {
+
+            let checks = async {
                 Ok(!self.remove(&path, Some(&stale())).await?
                     && self.remove(&path, version.as_ref()).await?
                     && !self.accepts(&path, version.as_ref()).await?)
             };
-            let tried: Result<bool, BackendError> = tried.await;
+            let result: Result<bool, BackendError> = checks.await;
+
             self.remove(&path, None).await?;
-            tried
+            result
         };
-        let verdict = || async {
+
+        let probe_if_permitted = || async {
             match probe().await {
                 Err(error) if error.category() == ErrorCategory::Config => Ok(false),
-                verdict => verdict,
+                result => result,
             }
         };
-        // `object_store` deletes Azure's objects in batches, whose parts get no condition. Google refuses so many changes of one object.
-        Ok(self.client.bucket().0 == "s3" && *self.can_delete.get_or_try_init(verdict).await?)
+
+        // Only S3 qualifies. On Azure, `object_store` deletes in batch requests, whose parts cannot
+        // carry a precondition. Google Cloud Storage rejects the probe's rapid changes to one
+        // object.
+        Ok(self.client.bucket().0 == "s3"
+            && *self.can_delete.get_or_try_init(probe_if_permitted).await?)
     }
 
+    /// Writes a placeholder object on condition of `version`, and returns whether the server
+    /// accepted it.
     async fn accepts(
         &self,
         path: &Path,
@@ -101,7 +124,7 @@ impl BucketStore {
     }
 }
 
-/// A version that no object has.
+/// Returns a version that no object has.
 fn stale() -> RecordVersion {
     super::version(Some(format!("\"{:032}\"", 1)), Some("1".to_owned()))
 }

@@ -1,4 +1,5 @@
-//! Sends the requests of `object_store` on the sidecar's own connections, and names the remedy for each refusal.
+//! Sends `object_store`'s requests over the sidecar's own connections, and converts error responses
+//! to messages that say how to fix the problem.
 
 use std::{fmt, sync::Arc, time::Duration};
 
@@ -8,7 +9,7 @@ use hyper::body::Incoming;
 use hyper_rustls::HttpsConnector;
 use hyper_util::client::legacy::{
     self, Client,
-    connect::{HttpConnector as Tcp, capture_connection},
+    connect::{HttpConnector as TcpConnector, capture_connection},
 };
 use object_store::{
     ClientOptions, UpdateVersion,
@@ -34,16 +35,19 @@ use crate::{
     },
 };
 
-/// How long an idle connection is kept. S3 closes one after some seconds, and a write that meets this has an unknown outcome.
+/// How long an idle connection is kept. S3 closes idle connections after a few seconds, and a write
+/// that races with that has an unknown outcome.
 const IDLE: Duration = Duration::from_secs(4);
 
-type Http = Client<HttpsConnector<Tcp>, HttpRequestBody>;
+type Http = Client<HttpsConnector<TcpConnector>, HttpRequestBody>;
 
 tokio::task_local! {
-    /// The version that a deletion compares. `object_store` has no argument for it.
+    /// The version that the current deletion is conditional on. It is passed as a task-local,
+    /// because `object_store` has no parameter for it.
     pub(super) static DELETE_IF: Option<UpdateVersion>;
 }
 
+/// The HTTP transport that `object_store` uses instead of its built-in one.
 #[derive(Clone)]
 pub(super) struct Transport {
     link: ConnectionManager<Clients>,
@@ -51,6 +55,7 @@ pub(super) struct Transport {
     server_clock: Arc<ServerClock>,
 }
 
+/// Creates a connection pool with the current TLS settings.
 struct Clients(ValueSource<Arc<rustls::ClientConfig>>);
 
 impl Dialer for Clients {
@@ -76,16 +81,19 @@ impl Transport {
 
     async fn send(&self, mut request: HttpRequest) -> Result<Response<Bytes>, BackendError> {
         if request.method() == Method::DELETE
-            && let Ok(Some(known)) = DELETE_IF.try_with(Clone::clone)
+            && let Ok(Some(expected)) = DELETE_IF.try_with(Clone::clone)
         {
-            let value = known.e_tag.and_then(|value| value.parse().ok());
+            let e_tag = expected.e_tag.and_then(|e_tag| e_tag.parse().ok());
             let missing =
                 || BackendError::not_applied(ErrorCategory::Config, "an object has no version");
             request
                 .headers_mut()
-                .insert(http::header::IF_MATCH, value.ok_or_else(missing)?);
+                .insert(http::header::IF_MATCH, e_tag.ok_or_else(missing)?);
         }
-        let (uri, bucket) = (request.uri(), &self.bucket);
+
+        // `object_store` also uses this transport to fetch credentials from identity services.
+        let uri = request.uri();
+        let bucket = &self.bucket;
         let host = uri.authority().map_or("", |host| host.as_str());
         let is_bucket = host.starts_with(bucket) || uri.path().replace("%2D", "-").contains(bucket);
         let server = if is_bucket {
@@ -93,50 +101,58 @@ impl Transport {
         } else {
             format!("{host}, which is asked for the pod's identity (or set credentialsSecretRef),")
         };
+
         let client = self.link.connection().await?;
-        let sent = self.server_clock.start_request();
-        let answer = pool::exchange(&client, request_on(&client, request)).await;
-        let answer = answer.map_err(|error| pool::unanswered(&server, &*error, tls_explanation))?;
+        let sent_at = self.server_clock.start_request();
+        let result = pool::exchange(&client, request_on(&client, request)).await;
+        let response =
+            result.map_err(|error| pool::unanswered(&server, &*error, tls_explanation))?;
         if is_bucket {
-            self.server_clock.observe_date(sent, answer.headers());
+            self.server_clock.observe_date(sent_at, response.headers());
         }
-        refusal(&server, is_bucket, &answer).map_or(Ok(answer), Err)
+
+        refusal(&server, is_bucket, &response).map_or(Ok(response), Err)
     }
 }
 
+/// Sends a request. If it is a write and is rejected, its connection is not reused.
 async fn request_on(
     client: &Http,
     mut request: HttpRequest,
 ) -> Result<Response<Incoming>, legacy::Error> {
-    let written_on = (request.method() == Method::PUT).then(|| capture_connection(&mut request));
-    let answer = client.request(request).await?;
-    // MinIO closes the connection after a refused write, and does not announce that.
-    if let Some(refused_on) = written_on.filter(|_| !answer.status().is_success())
-        && let Some(connection) = &*refused_on.connection_metadata()
+    let captured = (request.method() == Method::PUT).then(|| capture_connection(&mut request));
+    let response = client.request(request).await?;
+
+    // MinIO closes the connection after it rejects a write, without announcing that in the
+    // response.
+    if let Some(captured) = captured.filter(|_| !response.status().is_success())
+        && let Some(connection) = &*captured.connection_metadata()
     {
         connection.poison();
     }
-    Ok(answer)
+    Ok(response)
 }
 
-/// The error for an answer that is neither a success nor a condition that does not hold.
-fn refusal(server: &str, is_bucket: bool, answer: &Response<Bytes>) -> Option<BackendError> {
-    let (status, body) = (
-        answer.status().as_u16(),
-        String::from_utf8_lossy(answer.body()),
-    );
-    // The rest of the body may repeat credentials.
+/// Returns the error for a response, or `None` if it reports success, a missing object or a failed
+/// precondition.
+fn refusal(server: &str, is_bucket: bool, response: &Response<Bytes>) -> Option<BackendError> {
+    let status = response.status().as_u16();
+    let body = String::from_utf8_lossy(response.body());
+
+    // Report only the error code, because the rest of the body may echo credentials.
     let code = body
         .split_once("<Code>")
         .and_then(|(_, rest)| rest.split('<').next());
     let code = code.filter(|code| code.len() < 64).unwrap_or_default();
-    let message = |what: &str| {
+
+    let message = |problem: &str| {
         format!(
-            "{server} {what} ({})",
+            "{server} {problem} ({})",
             format!("{status} {code}").trim_end()
         )
     };
-    let (reason, what) = match (status, code) {
+
+    let (reason, problem) = match (status, code) {
         (200..300 | 304 | 412, _)
         | (404, "NoSuchKey" | "BlobNotFound")
         | (409, "ConditionalRequestConflict" | "OperationAborted" | "BlobAlreadyExists") => {
@@ -190,15 +206,16 @@ fn refusal(server: &str, is_bucket: bool, answer: &Response<Bytes>) -> Option<Ba
             "does not answer as a bucket with conditional writes does: check endpoint",
         ),
     };
-    Some(BackendError::not_applied(ErrorCategory::Config, message(what)).with_reason(reason))
+
+    Some(BackendError::not_applied(ErrorCategory::Config, message(problem)).with_reason(reason))
 }
 
 #[async_trait::async_trait]
 impl HttpService for Transport {
     async fn call(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
-        let answer = self.send(request).await;
-        let answer = answer.map_err(|error| HttpError::new(HttpErrorKind::Unknown, error))?;
-        Ok(answer.map(Into::into))
+        let result = self.send(request).await;
+        let response = result.map_err(|error| HttpError::new(HttpErrorKind::Unknown, error))?;
+        Ok(response.map(Into::into))
     }
 }
 
@@ -210,6 +227,6 @@ impl HttpConnector for Transport {
 
 impl fmt::Debug for Transport {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Transport")
+        f.write_str("BucketTransport")
     }
 }

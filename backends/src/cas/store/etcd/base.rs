@@ -1,11 +1,12 @@
-//! The keys of a scope that belong to none of its locks.
+//! The state of a scope as a whole, which is stored in etcd keys that belong to no lock.
 //!
-//! | key | lease | value |
-//! |---|---|---|
-//! | `pawl/base/<scope>\|` | none | [`Form`]: the cluster that the scope was written to, and the floor of tokens |
-//! | `pawl/base/<scope>\|quiet/<ttl>` | that ttl | empty: no grant takes effect, because the cluster was restored |
+//! | name | key | lease | value |
+//! |---|---|---|---|
+//! | base key | `pawl/base/<scope>\|` | none | a [`BaseValue`] as JSON |
+//! | pause marker | `pawl/base/<scope>\|quiet/<ttl>` | that ttl | empty |
 //!
-//! Each write compares the revision of the first one, which changes before unused records are deleted.
+//! Every write compares the revision of the base key, which changes before unused records are
+//! deleted. Pause markers are written after a restore, and no grant succeeds while one exists.
 
 use std::time::Duration;
 
@@ -17,21 +18,24 @@ use super::{
 };
 use crate::Scope;
 
-/// The last known state.
+/// A snapshot of a scope's base key and pause markers.
 #[derive(Clone, Debug)]
 pub(super) struct Base {
-    /// The key of `Form`.
+    /// The name of the base key, which is also the prefix of the pause markers.
     own: String,
-    /// The revision that last wrote it; 0 if it does not exist.
+    /// The revision that last wrote the base key, or 0 if the key does not exist.
     pub(super) revision: i64,
     form: Form,
     is_quiet: bool,
 }
 
+/// The value of the base key.
 #[derive(Clone, Copy, Default, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 struct Form {
+    /// The id of the cluster that the scope was written to.
     cluster: u64,
+    /// The highest fencing token of all deleted records.
     floor: u64,
 }
 
@@ -45,41 +49,47 @@ impl Base {
         }
     }
 
-    /// A read of all of it.
+    /// Builds the request that reads the base key and all pause markers.
     pub(super) fn read(&self) -> RangeRequest {
         RangeRequest::of(name::range(self.own.clone()))
     }
 
-    /// The state that a [`Self::read`] answered. A value that is not Pawl's is an error, because it may hide a floor.
+    /// Parses the response to [`Self::read_request`] into a new snapshot of the same scope.
+    ///
+    /// # Errors
+    /// Fails if the base key has a value that Pawl did not write. Ignoring it could lose the floor.
     pub(super) fn of(&self, kvs: Vec<KeyValue>) -> serde_json::Result<Self> {
-        let mut base = Self {
+        let mut state = Self {
             revision: 0,
             form: Form::default(),
             is_quiet: false,
             own: self.own.clone(),
         };
+
         for kv in kvs {
-            if kv.key == base.key() {
-                base.revision = kv.mod_revision;
-                base.form = serde_json::from_slice(&kv.value)?;
+            if kv.key == state.key() {
+                state.revision = kv.mod_revision;
+                state.form = serde_json::from_slice(&kv.value)?;
             } else {
-                base.is_quiet = true;
+                state.is_quiet = true;
             }
         }
-        Ok(base)
+
+        Ok(state)
     }
 
-    /// Whether the scope was written to this cluster.
-    pub(super) const fn is_of(&self, cluster: u64) -> bool {
-        self.revision > 0 && self.form.cluster == cluster
+    /// Returns whether the scope was written to the cluster with this id.
+    pub(super) const fn is_of(&self, cluster_id: u64) -> bool {
+        self.revision > 0 && self.form.cluster == cluster_id
     }
 
-    /// Whether the scope was written to another cluster, of which this one is a copy.
-    pub(super) const fn is_of_another(&self, cluster: u64) -> bool {
-        self.revision > 0 && self.form.cluster != cluster
+    /// Returns whether the scope was written to a different cluster, which means that the cluster
+    /// with this id was restored from a copy.
+    pub(super) const fn is_of_another(&self, cluster_id: u64) -> bool {
+        self.revision > 0 && self.form.cluster != cluster_id
     }
 
-    /// The highest token of all records that were deleted.
+    /// The highest fencing token of all deleted records.
     pub(super) const fn floor(&self) -> u64 {
         self.form.floor
     }
@@ -88,17 +98,20 @@ impl Base {
         self.own.clone().into_bytes()
     }
 
-    /// Whether nothing may be granted.
+    /// Returns whether a recovery pause is in effect, so that nothing may be granted.
     pub(super) const fn is_quiet(&self) -> bool {
         self.is_quiet
     }
 
-    /// The first key, and the end, of those that keep the scope quiet.
+    /// Returns the start and the exclusive end of the range of pause markers.
     pub(super) fn quiet_range(&self) -> (Vec<u8>, Vec<u8>) {
         name::range(format!("{}quiet/", self.own))
     }
 
-    /// Keeps the scope quiet for the longest ttl of a policy. Policies that share keys may have different ones.
+    /// Builds the operation that writes a pause marker, which expires with `lease`.
+    ///
+    /// `ttl` is the policy's maximum ttl. It is part of the key, because policies that share a
+    /// scope may have different ones.
     pub(super) fn put_quiet(&self, ttl: Duration, lease: i64) -> Op {
         Op::Put(PutRequest {
             key: format!("{}quiet/{}", self.own, ttl.as_millis()).into_bytes(),
@@ -107,15 +120,16 @@ impl Base {
         })
     }
 
-    /// Writes `Form` for this cluster, with a floor that is not lower than before.
-    pub(super) fn put(&self, cluster: u64, floor: u64) -> Op {
-        let form = Form {
-            cluster,
+    /// Builds the operation that writes the base key for this cluster. It never lowers the floor.
+    pub(super) fn put(&self, cluster_id: u64, floor: u64) -> Op {
+        let value = Form {
+            cluster: cluster_id,
             floor: floor.max(self.form.floor),
         };
+
         Op::Put(PutRequest {
             key: self.key(),
-            value: serde_json::to_vec(&form).expect("numbers are JSON"),
+            value: serde_json::to_vec(&value).expect("a struct of integers always serializes"),
             lease: 0,
         })
     }

@@ -1,4 +1,4 @@
-//! Finds unsafe properties of the cluster.
+//! The health check, which reports problems with the cluster's state and configuration.
 
 use pawl_lock::{BackendError, backend::Finding};
 
@@ -8,20 +8,25 @@ use super::{
 };
 
 impl EtcdStore {
-    /// Checks the cluster.
+    /// Checks for a recovery pause, a full database, a single voting member and clock skew.
     pub(super) async fn findings(&self) -> Result<Vec<Finding>, BackendError> {
-        let link = self.session().await?.link;
-        let (_, base) = self.read_base(&link).await?;
+        let connection = self.session().await?.link;
+        let (_, state) = self.read_base(&connection).await?;
+
         let mut findings = Vec::new();
-        if let Err(error) = self.may_grant(&base) {
+        if let Err(error) = self.may_grant(&state) {
             findings.push(Finding {
                 is_fatal: true,
                 ..finding("EtcdRestored", error.to_string())
             });
         }
-        // A proxy may serve locks alone, and then shows none of the following.
+
+        // A proxy may forward only the calls that locks need, so a failure of the next two calls is
+        // ignored.
         let method = "/etcdserverpb.Maintenance/Status";
-        let status = self.connections.call_on(&link, method, StatusRequest {});
+        let status = self
+            .connections
+            .call_on(&connection, method, StatusRequest {});
         let status: StatusResponse = status.await.unwrap_or_default();
         if status.errors.iter().any(|alarm| alarm.contains("NOSPACE")) {
             findings.push(Finding {
@@ -33,10 +38,11 @@ impl EtcdStore {
                 )
             });
         }
+
         let method = "/etcdserverpb.Cluster/MemberList";
         let members = self
             .connections
-            .call_on(&link, method, MemberListRequest {});
+            .call_on(&connection, method, MemberListRequest {});
         let members: MemberListResponse = members.await.unwrap_or_default();
         let voters = members.members.iter().filter(|member| !member.is_learner);
         if voters.count() == 1 {
@@ -48,10 +54,12 @@ impl EtcdStore {
         }
 
         if self.connections.dial().server_clock.is_correcting() {
-            // The estimate may be what is wrong. If this fails, the next check tries again.
-            drop(self.connections.measure_clock(&link).await);
+            // The estimate of the server's clock may have drifted, so measure again. If that fails,
+            // the next check retries.
+            drop(self.connections.measure_clock(&connection).await);
         }
         findings.extend(self.connections.dial().server_clock.finding());
+
         Ok(findings)
     }
 }

@@ -1,4 +1,4 @@
-//! The configuration of the backend.
+//! Configuration of the etcd backend.
 
 use std::{sync::Arc, time::Duration};
 
@@ -7,30 +7,31 @@ use pawl_lock::Ttl;
 
 use crate::{Login, Scope, ValueSource, connection::backoff::FilesVersion};
 
-/// The configuration of a [`super::Etcd`].
+/// The configuration of an [`Etcd`](super::Etcd) backend.
 #[derive(Clone)]
 pub struct EtcdConfig {
-    /// Client URLs of the members of one cluster: `http://host:port` or `https://host:port`.
+    /// The client URLs of the cluster's members, as `http://host:port` or `https://host:port`.
     pub endpoints: Vec<String>,
-    /// The login, read before each connection; `None` if there is no authentication.
+    /// The credentials, which are read again for each login. `None` disables authentication.
     pub login: ValueSource<Option<Login>>,
-    /// TLS for `https://` endpoints, read before each connection.
+    /// The TLS settings for `https://` endpoints, which are read again for each connection.
     pub tls: Option<ValueSource<Arc<rustls::ClientConfig>>>,
-    /// The version of the policy's secret files. While the login or a certificate is refused, another version causes the next attempt
-    /// at once.
+    /// Returns the version of the policy's secret files. While the server rejects the credentials
+    /// or a certificate, a new version triggers an immediate reconnect.
     pub files: FilesVersion,
     /// The scope that separates the keys of this policy from those of others.
     pub scope: Scope,
-    /// The longest ttl that the policy allows. After a restore of the cluster nothing is granted for this time.
+    /// The maximum ttl that the policy allows. After the cluster is restored, nothing is granted
+    /// for this long.
     pub max_ttl: Ttl,
-    /// How long the records of unused keys stay at least.
+    /// The minimum time for which the record of an unused key is kept.
     pub unused_after: Duration,
-    /// The clock.
+    /// The local clock, which times the recovery pause and is compared with the server's.
     pub clock: Clock,
 }
 
 impl EtcdConfig {
-    /// A configuration without login and TLS.
+    /// Creates a configuration without authentication or TLS.
     pub fn new(endpoints: Vec<String>, scope: Scope, clock: Clock) -> Self {
         Self {
             endpoints,

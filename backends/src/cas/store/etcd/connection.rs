@@ -1,4 +1,4 @@
-//! Calls of etcd's methods on a [connection](crate::connection::link), and the login.
+//! Authenticated gRPC calls to etcd, on connections from the [manager](crate::connection::manager).
 
 use std::{
     task::{Context, Poll},
@@ -26,32 +26,33 @@ use super::{
 use crate::{
     cas::server_clock::ServerClock,
     connection::{
-        backoff, manager,
-        manager::{Dialer, OpenConnection},
+        backoff,
+        manager::{self, ConnectionManager, Dialer, OpenConnection},
     },
 };
 
-pub(super) type Connections = manager::ConnectionManager<Cluster>;
+pub(super) type Connections = ConnectionManager<Cluster>;
 pub(super) type Link = OpenConnection<Connection>;
 
-/// The members, and the access to them.
+/// Opens connections to the members of an etcd cluster.
 pub(super) struct Cluster {
     pub(super) config: EtcdConfig,
     pub(super) endpoints: Vec<Endpoint>,
     pub(super) server_clock: ServerClock,
 }
 
-/// A connection to one member.
+/// An HTTP/2 connection to one member of the cluster.
 pub(super) struct Connection {
     channel: Channel,
     endpoint: Endpoint,
+    /// The auth token from the last login, if there was one.
     token: Mutex<Option<AsciiMetadataValue>>,
-    /// Held while a token is requested.
+    /// Held during a repeated login, so that only one runs at a time.
     logging_in: tokio::sync::Mutex<()>,
     _driver: JoinSet<()>,
 }
 
-/// Sends requests on the connection.
+/// Adapts hyper's request sender to the `tower::Service` that tonic expects.
 #[derive(Clone)]
 struct Channel(SendRequest<Body>);
 
@@ -83,13 +84,14 @@ impl Dialer for Cluster {
     async fn dial(
         &self,
         member: usize,
-        left: &CancellationToken,
+        closed: &CancellationToken,
     ) -> Result<Connection, BackendError> {
-        let limit = manager::step(self.members());
+        let step_timeout = manager::step(self.members());
         let endpoint = self.endpoints[member].clone();
         let tls = self.config.tls.as_ref().map(|tls| tls()).transpose()?;
+
         let Dialled { sender, driver } = endpoint
-            .dial(tls.as_ref(), &self.server_clock, limit, left)
+            .dial(tls.as_ref(), &self.server_clock, step_timeout, closed)
             .await?;
         let connection = Connection {
             channel: Channel(sender),
@@ -98,30 +100,34 @@ impl Dialer for Cluster {
             logging_in: tokio::sync::Mutex::default(),
             _driver: driver,
         };
-        connection.log_in(&self.config, limit).await?;
+
+        connection.log_in(&self.config, step_timeout).await?;
         Ok(connection)
     }
 }
 
 impl Connections {
-    /// The limit for each step of making a connection.
+    /// Returns the timeout for each step of opening a connection.
     pub(super) fn step(&self) -> Duration {
         manager::step(self.dial().members())
     }
 
-    /// Reads the clock of the connected member again. gRPC responses do not show it.
-    pub(super) async fn measure_clock(&self, link: &Link) -> Result<(), BackendError> {
-        let cluster = self.dial();
-        let tls = cluster.config.tls.as_ref().map(|tls| tls()).transpose()?;
-        link.endpoint
-            .check_version(tls.as_ref(), &cluster.server_clock)
+    /// Measures the connected member's clock again. This takes a separate HTTP request, because
+    /// gRPC responses do not include the time.
+    pub(super) async fn measure_clock(&self, connection: &Link) -> Result<(), BackendError> {
+        let dialer = self.dial();
+        let tls = dialer.config.tls.as_ref().map(|tls| tls()).transpose()?;
+        connection
+            .endpoint
+            .check_version(tls.as_ref(), &dialer.server_clock)
             .await
     }
 
-    /// Calls a method once. It is repeated only after the server refused an old login.
+    /// Calls a unary method. The request is sent a second time only if the server rejected a
+    /// missing or outdated auth token.
     pub(super) async fn call_on<M, R>(
         &self,
-        link: &Link,
+        connection: &Link,
         method: &'static str,
         message: M,
     ) -> Result<R, BackendError>
@@ -129,63 +135,80 @@ impl Connections {
         M: Message + Clone + 'static,
         R: Message + Default + 'static,
     {
-        let call = |message| self.answered(link, link.call(link.token(), method, message));
-        let token = link.token();
+        let call = |message| {
+            self.answered(
+                connection,
+                connection.call(connection.token(), method, message),
+            )
+        };
+
+        let token = connection.token();
         let mut result = call(message.clone()).await;
         if let Some(Err(status)) = &result
             && errors::is_login_old(status)
         {
-            self.log_in_again(link, token).await?;
+            self.log_in_again(connection, token).await?;
             result = call(message).await;
         }
+
         let result = result.unwrap_or_else(|| Err(errors::silence()));
         result.map_err(|status| {
-            let error = errors::of_call(&link.name(), &status);
-            // Also if the policy has one address: it may be a name for several members.
+            let error = errors::of_call(&connection.name(), &status);
+            // Reconnect even if the policy has only one endpoint, because its name may resolve to
+            // several members.
             if matches!(
                 error.category(),
                 ErrorCategory::Connection | ErrorCategory::Unavailable
             ) {
-                link.discard();
+                connection.discard();
             }
             error
         })
     }
 
-    /// Replaces the token that a call used, unless another call has done so. The server takes a tenth of a second to check a
-    /// password, so calls that find the same old token at once must not each ask for one.
+    /// Logs in again to replace `rejected_token`, unless another call has already replaced it.
+    ///
+    /// The server takes about 100 ms to check a password, so concurrent calls whose token was
+    /// rejected must share one login.
     pub(super) async fn log_in_again(
         &self,
-        link: &Link,
-        used: Option<AsciiMetadataValue>,
+        connection: &Link,
+        rejected_token: Option<AsciiMetadataValue>,
     ) -> Result<(), BackendError> {
-        let _logging_in = link.logging_in.lock().await;
-        if link.token() != used {
+        let _guard = connection.logging_in.lock().await;
+        if connection.token() != rejected_token {
             return Ok(());
         }
-        let logged_in = link.log_in(&self.dial().config, self.step()).await;
-        logged_in.inspect_err(|error| {
-            link.discard();
+
+        let result = connection.log_in(&self.dial().config, self.step()).await;
+        result.inspect_err(|error| {
+            connection.discard();
             if backoff::is_configured(error.category()) {
-                self.failed(link, error);
+                self.failed(connection, error);
             }
         })
     }
 }
 
 impl Connection {
-    /// Logs in, if the policy has a login and the cluster asks for one.
-    async fn log_in(&self, config: &EtcdConfig, limit: Duration) -> Result<(), BackendError> {
+    /// Logs in, if the policy has credentials and the cluster has authentication enabled.
+    async fn log_in(
+        &self,
+        config: &EtcdConfig,
+        step_timeout: Duration,
+    ) -> Result<(), BackendError> {
         let Some(login) = (config.login)()? else {
             return Ok(());
         };
+
         let request = AuthenticateRequest {
             name: login.username,
             password: login.password.expose().to_owned(),
         };
-        let answer = self.call(None, "/etcdserverpb.Auth/Authenticate", request);
-        let answer = timeout(limit, answer).await;
-        match answer.map_err(|_| errors::silent(&self.name()))? {
+        let call = self.call(None, "/etcdserverpb.Auth/Authenticate", request);
+        let result = timeout(step_timeout, call).await;
+
+        match result.map_err(|_| errors::silent(&self.name()))? {
             Ok(AuthenticateResponse { token, .. }) => {
                 let token = AsciiMetadataValue::try_from(token.as_str());
                 *self.token.lock() =
@@ -209,11 +232,13 @@ impl Connection {
     {
         let mut grpc = self.ready().await?;
         let path = PathAndQuery::from_static(method);
-        let answer = grpc.unary(request(message, token), path, ProstCodec::default());
-        Ok(answer.await?.into_inner())
+        let response = grpc
+            .unary(request(message, token), path, ProstCodec::default())
+            .await?;
+        Ok(response.into_inner())
     }
 
-    /// Calls a method with streams in both directions.
+    /// Calls a bidirectional streaming method.
     pub(super) async fn stream<M, R>(
         &self,
         method: &'static str,
@@ -225,12 +250,13 @@ impl Connection {
     {
         let mut grpc = self.ready().await?;
         let path = PathAndQuery::from_static(method);
-        let answer = grpc
+        let response = grpc
             .streaming(request(messages, self.token()), path, ProstCodec::default())
             .await?;
-        Ok(answer.into_inner())
+        Ok(response.into_inner())
     }
 
+    /// Returns a gRPC client once the connection can accept a request.
     async fn ready(&self) -> Result<Grpc<Channel>, Status> {
         let mut grpc = Grpc::with_origin(self.channel.clone(), self.endpoint.url.clone());
         let ready = grpc.ready().await;
@@ -238,24 +264,28 @@ impl Connection {
         Ok(grpc)
     }
 
-    /// The token of the last login.
+    /// Returns the auth token from the last login.
     pub(super) fn token(&self) -> Option<AsciiMetadataValue> {
         self.token.lock().clone()
     }
 
-    /// The member as messages name it.
+    /// Returns the member's `host:port`, for error messages.
     pub(super) fn name(&self) -> String {
         self.endpoint.name()
     }
 }
 
+/// Wraps a message in a request with the metadata that etcd expects.
 fn request<T>(message: T, token: Option<AsciiMetadataValue>) -> Request<T> {
     let mut request = Request::new(message);
     let metadata = request.metadata_mut();
-    // A member without a leader refuses the call at once, instead of keeping it for seconds.
+
+    // With this header, a member without a leader rejects the call at once, instead of blocking it
+    // for several seconds.
     metadata.insert("hasleader", AsciiMetadataValue::from_static("true"));
     if let Some(token) = token {
         metadata.insert("token", token);
     }
+
     request
 }

@@ -1,4 +1,5 @@
-//! Errors of etcd, and whether the call may have taken effect.
+//! Converts etcd's errors to [`BackendError`]s, and decides whether a failed call may have taken
+//! effect.
 
 use pawl_lock::{
     BackendError,
@@ -6,16 +7,15 @@ use pawl_lock::{
 };
 use tonic::{Code, Status};
 
-/// The answer of etcd when its database has reached the quota.
+/// etcd's error message when its database has reached the quota.
 const NO_SPACE: &str = "etcdserver: mvcc: database space exceeded";
-/// The answer of a member without a leader, to a call that it does not serve therefore.
+/// The error message of a member that rejects a call because it has no leader.
 const NO_LEADER: &str = "etcdserver: no leader";
-
-/// The answer of etcd to a call without a token.
+/// Part of etcd's error message for a call without an auth token.
 const NO_LOGIN: &str = "user name is empty";
 
-/// Whether the login must be repeated: the token expired, roles changed since it was issued, or the cluster asks for logins only since
-/// the connection was made.
+/// Returns whether the client must log in again: its token has expired, roles have changed since
+/// the token was issued, or authentication was enabled after the connection was opened.
 pub(super) fn is_login_old(status: &Status) -> bool {
     status.code() == Code::Unauthenticated
         || status.message().contains(NO_LOGIN)
@@ -23,16 +23,18 @@ pub(super) fn is_login_old(status: &Status) -> bool {
         || status.message().contains("revision in header is old")
 }
 
-/// The answer in place of that of a member which is silent. Its calls may have taken effect.
+/// The status that stands in for the response of an unresponsive member. The call may have taken
+/// effect.
 pub(super) fn silence() -> Status {
     Status::unavailable("the member does not answer")
 }
 
-/// The error of a call that etcd, or the connection to it, refused.
+/// Converts the status of a failed call, which comes from either etcd or the connection.
 pub(super) fn of_call(server: &str, status: &Status) -> BackendError {
     let text = status.message();
     let message = |what: &str| format!("etcd at {server} {what}: {text}");
     let error = |category, outcome, what| BackendError::new(category, outcome, message(what));
+
     if text == NO_SPACE {
         let remedy = "is out of space and grants nothing until it is compacted, defragmented and its alarm disarmed";
         return error(ErrorCategory::Full, CallOutcome::NotApplied, remedy);
@@ -44,6 +46,7 @@ pub(super) fn of_call(server: &str, status: &Status) -> BackendError {
             "cannot serve now",
         );
     }
+
     match status.code() {
         Code::PermissionDenied => error(
             ErrorCategory::Config,
@@ -102,22 +105,22 @@ pub(super) fn of_call(server: &str, status: &Status) -> BackendError {
     }
 }
 
-/// The error of a connection that could not be made.
+/// Builds an error that occurred while connecting, so that no call can have taken effect.
 pub(super) fn connecting(category: ErrorCategory, message: String) -> BackendError {
     BackendError::new(category, CallOutcome::NotApplied, message)
 }
 
-/// The error of a member that did not answer in time while a connection to it was made.
+/// Builds the error for a member that did not respond in time while a connection was being set up.
 pub(super) fn silent(server: &str) -> BackendError {
     let message = format!("etcd at {server} does not answer");
     connecting(ErrorCategory::Timeout, message)
 }
 
-/// An answer, or a stored record, that cannot be parsed.
-pub(super) fn not_understood(what: &str) -> BackendError {
+/// Builds the error for a response that is malformed or unexpected.
+pub(super) fn not_understood(message: &str) -> BackendError {
     BackendError::new(
         ErrorCategory::Protocol,
         CallOutcome::Unknown,
-        what.to_owned(),
+        message.to_owned(),
     )
 }

@@ -1,65 +1,76 @@
-//! The keys in etcd: `pawl/lock/<scope>|<key>`, `pawl/fence/<scope>|<key>` and `pawl/heartbeat/<scope>|<number>`.
+//! Maps record names to etcd keys: `pawl/lock/<scope>|<key>`, `pawl/fence/<scope>|<key>` and
+//! `pawl/heartbeat/<scope>|<id>`.
 
 use pawl_lock::Key;
 
 use super::RecordName;
 use crate::Scope;
 
-/// The prefixes of the keys, sorted as etcd lists them: pagination relies on this order.
+/// The key prefixes, in the order in which etcd lists them. Pagination relies on this order.
 const KINDS: [&str; 3] = ["pawl/fence/", "pawl/heartbeat/", "pawl/lock/"];
 const SWEEP: &str = "pawl/sweep/";
 
-/// The key of a record.
+/// Returns the etcd key of a record.
 pub(super) fn stored(scope: &Scope, name: &RecordName) -> Vec<u8> {
     let [fence, heartbeat, lock] = KINDS;
-    let stored = match name {
+    let etcd_key = match name {
         RecordName::Fence(key) => format!("{fence}{}", scope.name(key)),
         RecordName::Lock(key) => format!("{lock}{}", scope.name(key)),
         RecordName::Heartbeat(id) => format!("{heartbeat}{scope}|{id}"),
         RecordName::Floor => format!("pawl/base/{scope}|"),
         RecordName::Sweep => format!("{SWEEP}{scope}"),
     };
-    stored.into_bytes()
+    etcd_key.into_bytes()
 }
 
-/// The record of a key.
-pub(super) fn parse(scope: &Scope, stored: &[u8]) -> Option<RecordName> {
-    let stored = std::str::from_utf8(stored).ok()?;
-    let part = |kind| {
-        let rest = stored.strip_prefix(kind)?.strip_prefix(scope.as_str())?;
+/// Returns the name of the lock, fence or heartbeat with this etcd key, or `None` for any other
+/// key.
+pub(super) fn parse(scope: &Scope, etcd_key: &[u8]) -> Option<RecordName> {
+    let etcd_key = std::str::from_utf8(etcd_key).ok()?;
+    let suffix_after = |prefix| {
+        let rest = etcd_key
+            .strip_prefix(prefix)?
+            .strip_prefix(scope.as_str())?;
         rest.strip_prefix('|')
     };
+
     let [fence, heartbeat, lock] = KINDS;
-    if let Some(key) = part(fence) {
+    if let Some(key) = suffix_after(fence) {
         return Key::try_new(key).ok().map(RecordName::Fence);
     }
-    if let Some(key) = part(lock) {
+    if let Some(key) = suffix_after(lock) {
         return Key::try_new(key).ok().map(RecordName::Lock);
     }
-    part(heartbeat)?.parse().ok().map(RecordName::Heartbeat)
+    suffix_after(heartbeat)?
+        .parse()
+        .ok()
+        .map(RecordName::Heartbeat)
 }
 
-/// The first key, and the end, of all keys with this prefix.
+/// Returns the start and the exclusive end of the range of all keys with this prefix.
 pub(super) fn range(prefix: String) -> (Vec<u8>, Vec<u8>) {
-    let first = prefix.into_bytes();
-    let mut end = first.clone();
-    // All prefixes end in a printable character.
+    let start = prefix.into_bytes();
+    let mut end = start.clone();
+    // Every prefix ends in a printable character, so this cannot overflow.
     if let Some(last) = end.last_mut() {
         *last += 1;
     }
-    (first, end)
+    (start, end)
 }
 
-/// The ranges that have the records after this one.
+/// Returns the key ranges that contain the scope's records after `after`, or all of its records if
+/// `after` is `None`.
 pub(super) fn ranges_after(
     scope: &Scope,
     after: Option<&RecordName>,
 ) -> impl Iterator<Item = (Vec<u8>, Vec<u8>)> {
+    // Appending a zero byte gives the first possible key after that record.
     let after = after.map(|name| [stored(scope, name), vec![0]].concat());
-    let ranges = KINDS.map(|kind| range(format!("{kind}{scope}|")));
-    ranges.into_iter().filter_map(move |(first, end)| {
-        let first = first.max(after.clone().unwrap_or_default());
-        (first < end).then_some((first, end))
+    let ranges = KINDS.map(|prefix| range(format!("{prefix}{scope}|")));
+
+    ranges.into_iter().filter_map(move |(start, end)| {
+        let start = start.max(after.clone().unwrap_or_default());
+        (start < end).then_some((start, end))
     })
 }
 
@@ -76,23 +87,27 @@ mod tests {
             RecordName::Lock(key),
             RecordName::Heartbeat(0x1f),
         ];
+
         let mut last = None;
         for (index, name) in names.iter().enumerate() {
-            let stored = stored(&scope, name);
-            assert_eq!(parse(&scope, &stored).as_ref(), Some(name));
+            let etcd_key = stored(&scope, name);
+            assert_eq!(parse(&scope, &etcd_key).as_ref(), Some(name));
+
             let ranges: Vec<_> = ranges_after(&scope, last).collect();
             assert!(
                 ranges
                     .iter()
-                    .any(|(first, end)| *first <= stored && stored < *end)
+                    .any(|(start, end)| *start <= etcd_key && etcd_key < *end)
             );
             assert!(ranges.len() >= names.len() - index);
-            let other = Scope::with_prefix("s2").unwrap();
-            assert_eq!(parse(&other, &stored), None);
+
+            let other_scope = Scope::with_prefix("s2").unwrap();
+            assert_eq!(parse(&other_scope, &etcd_key), None);
             last = Some(name);
         }
-        let left = ranges_after(&scope, last);
-        let last = stored(&scope, &names[2]);
-        assert!(left.into_iter().all(|(first, _)| first > last));
+
+        let remaining = ranges_after(&scope, last);
+        let last_key = stored(&scope, &names[2]);
+        assert!(remaining.into_iter().all(|(start, _)| start > last_key));
     }
 }

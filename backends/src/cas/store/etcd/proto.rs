@@ -1,10 +1,11 @@
-//! The messages of etcd's gRPC API that this backend uses, with the tags of the documented API (version 3).
+//! The messages of etcd's v3 gRPC API that this backend uses, with their documented field tags.
 //!
-//! Fields that are neither sent nor read are left out: protobuf skips what a reader does not know.
+//! Fields that the backend neither sends nor reads are omitted, because protobuf decoders skip
+//! unknown fields.
 
 use prost::{Message, Oneof};
 
-/// Present in each answer: which cluster answered, and in which state.
+/// The header of every response: which cluster responded, and at which revision.
 #[derive(Clone, Copy, PartialEq, Message)]
 pub(super) struct Header {
     #[prost(uint64, tag = "1")]
@@ -29,7 +30,7 @@ pub(super) struct RangeRequest {
     pub(super) key: Vec<u8>,
     #[prost(bytes = "vec", tag = "2")]
     pub(super) range_end: Vec<u8>,
-    /// The most keys to answer; 0 for all.
+    /// The maximum number of keys to return, or 0 for no limit.
     #[prost(int64, tag = "3")]
     pub(super) limit: i64,
 }
@@ -75,7 +76,7 @@ pub(super) struct RequestOp {
     pub(super) request: Option<Op>,
 }
 
-/// One step of a transaction.
+/// One operation of a transaction.
 #[derive(Clone, PartialEq, Oneof)]
 pub(super) enum Op {
     #[prost(message, tag = "1")]
@@ -88,13 +89,13 @@ pub(super) enum Op {
 
 #[derive(Clone, PartialEq, Message)]
 pub(super) struct ResponseOp {
-    #[prost(oneof = "Done", tags = "1, 2, 3")]
-    pub(super) response: Option<Done>,
+    #[prost(oneof = "OpResponse", tags = "1, 2, 3")]
+    pub(super) response: Option<OpResponse>,
 }
 
-/// The answer to an [`Op`].
+/// The response to an [`Op`].
 #[derive(Clone, PartialEq, Oneof)]
-pub(super) enum Done {
+pub(super) enum OpResponse {
     #[prost(message, tag = "1")]
     Range(RangeResponse),
     #[prost(message, tag = "2")]
@@ -103,12 +104,12 @@ pub(super) enum Done {
     Delete(DeleteResponse),
 }
 
-/// A condition of a transaction, for each key from `key` to `range_end`.
+/// A condition of a transaction. It must hold for every key from `key` up to `range_end`.
 #[derive(Clone, PartialEq, Message)]
 pub(super) struct Compare {
-    #[prost(enumeration = "Relation", tag = "1")]
+    #[prost(enumeration = "CompareResult", tag = "1")]
     pub(super) relation: i32,
-    #[prost(enumeration = "Target", tag = "2")]
+    #[prost(enumeration = "CompareTarget", tag = "2")]
     pub(super) target: i32,
     #[prost(bytes = "vec", tag = "3")]
     pub(super) key: Vec<u8>,
@@ -126,14 +127,15 @@ pub(super) enum Operand {
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, prost::Enumeration)]
 #[repr(i32)]
-pub(super) enum Relation {
+pub(super) enum CompareResult {
     Equal = 0,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, prost::Enumeration)]
 #[repr(i32)]
-pub(super) enum Target {
-    /// Not sent, because it is the first one.
+pub(super) enum CompareTarget {
+    /// Never used here. It is declared because the first variant is protobuf's default value, which
+    /// is not encoded.
     Version = 0,
     Mod = 2,
 }
@@ -158,9 +160,9 @@ pub(super) struct TxnResponse {
     pub(super) responses: Vec<ResponseOp>,
 }
 
+/// A request on a watch stream. Exactly one of the fields is set.
 #[derive(Clone, PartialEq, Message)]
 pub(super) struct WatchRequest {
-    /// Exactly one is set.
     #[prost(message, optional, tag = "1")]
     pub(super) create: Option<WatchCreate>,
     #[prost(message, optional, tag = "2")]
@@ -181,7 +183,7 @@ pub(super) struct WatchCreate {
     pub(super) range_end: Vec<u8>,
     #[prost(int64, tag = "3")]
     pub(super) start_revision: i64,
-    /// The number of the watch on its stream; 0 if the server chooses it.
+    /// The id of the watch within its stream, or 0 to let the server choose one.
     #[prost(int64, tag = "7")]
     pub(super) watch_id: i64,
 }
@@ -226,10 +228,10 @@ pub(super) struct LeaseResponse {
 #[derive(Clone, Copy, PartialEq, Message)]
 pub(super) struct StatusRequest {}
 
-/// The state of the member that answers.
+/// The status of the responding member.
 #[derive(Clone, PartialEq, Message)]
 pub(super) struct StatusResponse {
-    /// The alarms of the cluster, as text.
+    /// The cluster's active alarms, in human-readable form.
     #[prost(string, repeated, tag = "8")]
     pub(super) errors: Vec<String>,
 }
@@ -245,7 +247,7 @@ pub(super) struct MemberListResponse {
 
 #[derive(Clone, Copy, PartialEq, Message)]
 pub(super) struct Member {
-    /// Whether it has no vote.
+    /// Whether the member is a learner, which does not vote.
     #[prost(bool, tag = "5")]
     pub(super) is_learner: bool,
 }
@@ -265,7 +267,8 @@ pub(super) struct AuthenticateResponse {
 }
 
 impl RangeRequest {
-    /// All keys from the first of `range` to its end.
+    /// Builds a request for all keys from `key` up to, but not including, `range_end`. An empty
+    /// `range_end` selects only `key`.
     pub(super) fn of((key, range_end): (Vec<u8>, Vec<u8>)) -> Self {
         Self {
             key,

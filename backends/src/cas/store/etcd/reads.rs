@@ -1,4 +1,5 @@
-//! Reads of locks. Those of one turn of the event loop are one transaction, so that the renewals of many holds are few requests.
+//! Batches reads. All reads from one turn of the event loop are sent as one transaction, so that
+//! renewing many holds takes few requests.
 
 use std::sync::Arc;
 
@@ -8,17 +9,18 @@ use super::{
     RANGE, TXN,
     connection::{Connections, Link},
     errors,
-    proto::{Done, Header, Op, RangeRequest, RangeResponse, TxnResponse},
+    proto::{Header, Op, OpResponse, RangeRequest, RangeResponse, TxnResponse},
     transaction,
 };
-use crate::{batcher, batcher::Batcher};
+use crate::batcher::{self, Batcher};
 
-/// The most reads of a transaction. etcd accepts 128 operations by default.
+/// The maximum number of reads in one transaction. By default, etcd accepts 128 operations per
+/// transaction.
 const MAX_JOINED: usize = 128;
 
 type Read = Result<(Option<Header>, RangeResponse), BackendError>;
 
-/// The reads that wait to be sent.
+/// Collects the reads that are waiting to be sent.
 pub(super) struct Reads(Batcher<RangeRequest, Read>);
 
 impl Reads {
@@ -26,58 +28,60 @@ impl Reads {
         Self(Batcher::new(MAX_JOINED))
     }
 
-    /// Reads a range, with the header of the answer. Linearizable.
+    /// Performs a linearizable read of a range, and returns it along with the response's header.
     pub(super) async fn read(
         &self,
         connections: &Connections,
-        link: &Arc<Link>,
+        connection: &Arc<Link>,
         range: RangeRequest,
     ) -> Read {
-        let (connections, link) = (connections.clone(), Arc::clone(link));
-        let answer = self.0.submit(range, |ranges| async move {
-            read_all(&connections, &link, ranges).await
+        let connections = connections.clone();
+        let connection = Arc::clone(connection);
+
+        let pending = self.0.submit(range, |ranges| async move {
+            read_all(&connections, &connection, ranges).await
         });
         let missing = || Err(errors::not_understood("etcd did not answer a read"));
-        answer.await.unwrap_or_else(missing)
+        pending.await.unwrap_or_else(missing)
     }
 }
 
+/// Reads all ranges, in one transaction if possible, and returns one result for each.
 async fn read_all(
     connections: &Connections,
-    link: &Arc<Link>,
+    connection: &Arc<Link>,
     ranges: Vec<RangeRequest>,
 ) -> Vec<Read> {
     let count = ranges.len();
     if count > 1 {
-        match read_together(connections, link, ranges.clone()).await {
-            // Together they can be more than an answer may contain.
+        match read_together(connections, connection, ranges.clone()).await {
+            // The combined response may exceed the size limit, so fall back to single reads.
             Err(error) if error.category() == ErrorCategory::Protocol => {}
             Err(error) => return batcher::for_each(error, count),
-            Ok(answers) => return answers,
+            Ok(results) => return results,
         }
     }
-    let mut answers = Vec::with_capacity(count);
+
+    let mut results = Vec::with_capacity(count);
     for range in ranges {
-        let answer: Result<RangeResponse, _> = connections.call_on(link, RANGE, range).await;
-        answers.push(answer.map(|answer| (answer.header, answer)));
+        let result: Result<RangeResponse, _> = connections.call_on(connection, RANGE, range).await;
+        results.push(result.map(|response| (response.header, response)));
     }
-    answers
+    results
 }
 
 async fn read_together(
     connections: &Connections,
-    link: &Arc<Link>,
+    connection: &Arc<Link>,
     ranges: Vec<RangeRequest>,
 ) -> Result<Vec<Read>, BackendError> {
     let reads = ranges.into_iter().map(Op::Range).collect();
     let request = transaction(Vec::new(), reads, Vec::new());
-    let answer: TxnResponse = connections.call_on(link, TXN, request).await?;
-    let read = answer
-        .responses
-        .into_iter()
-        .map(|done| match done.response {
-            Some(Done::Range(range)) => Ok((answer.header, range)),
-            _ => Err(errors::not_understood("etcd did not answer a read")),
-        });
-    Ok(read.collect())
+    let response: TxnResponse = connections.call_on(connection, TXN, request).await?;
+
+    let results = response.responses.into_iter().map(|op| match op.response {
+        Some(OpResponse::Range(range)) => Ok((response.header, range)),
+        _ => Err(errors::not_understood("etcd did not answer a read")),
+    });
+    Ok(results.collect())
 }

@@ -1,4 +1,4 @@
-//! Versions of records, which are valid only in the session that read them.
+//! Record versions, which are valid only in the session that read them.
 //!
 //! A cluster that is restored from a backup reaches the same revisions again, with other content.
 //! If that happens while a sidecar is disconnected, no response shows it, and a write that compares
@@ -19,16 +19,19 @@ pub(super) struct Session {
 }
 
 impl Session {
-    pub(super) const fn new(link: Arc<Link>, number: u64) -> Self {
-        Self { link, number }
+    pub(super) const fn new(connection: Arc<Link>, number: u64) -> Self {
+        Self {
+            link: connection,
+            number,
+        }
     }
 
-    /// The version of a record that was written at `revision`.
+    /// Returns the version of a record that was written at `revision`.
     pub(super) fn version(&self, revision: i64) -> RecordVersion {
         RecordVersion(format!("{}/{revision}", self.number).into())
     }
 
-    /// The revision of a version; `None` if the version comes from another session.
+    /// Returns the revision in `version`, or `None` if the version comes from another session.
     pub(super) fn revision(&self, version: &RecordVersion) -> Option<i64> {
         let (number, revision) = version.0.split_once('/')?;
         if number.parse() != Ok(self.number) {
@@ -37,7 +40,7 @@ impl Session {
         revision.parse().ok()
     }
 
-    /// The record in a response of this session.
+    /// Converts a key-value pair that was read in this session to a record.
     pub(super) fn stored(&self, kv: KeyValue) -> StoredRecord {
         StoredRecord::new(kv.value, self.version(kv.mod_revision))
     }

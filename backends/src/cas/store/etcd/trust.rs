@@ -1,4 +1,5 @@
-//! Whether the cluster is still the one that granted the holds.
+//! Detects that the cluster was restored from a backup or replaced, and so may have lost holds that
+//! it had granted.
 
 use std::time::Duration;
 
@@ -10,76 +11,88 @@ use pawl_lock::{
 
 use super::proto::Header;
 
-/// The state of the cluster, by its answers.
+/// Tracks the cluster's id and revision across responses, and pauses grants when they reveal a
+/// restore.
 #[derive(Default)]
 pub(super) struct Trust(Mutex<Observed>);
 
 #[derive(Default)]
 struct Observed {
+    /// The id in the latest response, or 0 before the first one.
     cluster: u64,
+    /// The highest revision seen since the last restore.
     revision: i64,
-    /// No hold is granted before, because the cluster was restored from an older state.
+    /// The end of the recovery pause. No hold is granted before this instant.
     closed_until: Instant,
-    /// Whether other sidecars do not know of that yet.
+    /// Whether a restore was detected here, but has not been published to other sidecars yet.
     is_news: bool,
 }
 
 impl Trust {
-    /// The revision that the answer to a call which starts now must have reached.
+    /// Returns the highest revision seen so far. The response to a call that starts now cannot have
+    /// a lower one, unless the cluster is restored.
     pub(super) fn revision(&self) -> i64 {
         self.state().revision
     }
 
-    /// Checks an answer to a call that started at revision `floor`. A different cluster or an older revision means that
-    /// the data was restored: holds that were granted since the backup are not in it, so nothing is granted for `longest`.
+    /// Checks the header of a response, and returns its revision. `min_revision` is the value of
+    /// [`Self::highest_revision`] when the call started.
+    ///
+    /// # Errors
+    /// Fails if the cluster id has changed or the revision is below `min_revision`, which means
+    /// that the cluster was restored. Holds that were granted after the backup are then missing, so
+    /// nothing is granted for `max_ttl`.
     pub(super) fn check(
         &self,
         header: Option<Header>,
-        floor: i64,
+        min_revision: i64,
         now: Instant,
-        longest: Duration,
+        max_ttl: Duration,
     ) -> Result<i64, BackendError> {
         let header = header.unwrap_or_default();
         let mut state = self.state();
-        let is_other = state.cluster != 0 && state.cluster != header.cluster_id;
-        if is_other || header.revision < floor {
+
+        let is_other_cluster = state.cluster != 0 && state.cluster != header.cluster_id;
+        if is_other_cluster || header.revision < min_revision {
             *state = Observed {
                 cluster: header.cluster_id,
                 revision: header.revision,
-                closed_until: now.saturating_add(longest),
+                closed_until: now.saturating_add(max_ttl),
                 is_news: true,
             };
-            return Err(restored(longest).with_outcome(CallOutcome::Unknown));
+            return Err(restored(max_ttl).with_outcome(CallOutcome::Unknown));
         }
+
         state.cluster = header.cluster_id;
         state.revision = state.revision.max(header.revision);
         Ok(header.revision)
     }
 
-    /// Notes that the cluster was restored, as the scope's keys show.
+    /// Records a restore that the scope's base key revealed, and pauses grants until `until`.
     pub(super) fn close(&self, until: Instant) {
         let mut state = self.state();
         state.closed_until = state.closed_until.max(until);
         state.is_news = true;
     }
 
-    /// Whether this process has seen a restore that is not written to the cluster yet.
+    /// Returns whether this process has detected a restore for which it has not yet written a pause
+    /// marker.
     pub(super) fn has_news(&self) -> bool {
         self.state().is_news
     }
 
-    /// Notes that the restore is written to the cluster.
+    /// Records that the pause marker has been written, so that other sidecars see the restore.
     pub(super) fn is_told(&self) {
         self.state().is_news = false;
     }
 
-    /// An error while nothing may be granted.
+    /// Fails during the recovery pause.
     pub(super) fn may_grant(&self, now: Instant) -> Result<(), BackendError> {
-        let left = self.state().closed_until.saturating_since(now);
-        if left.is_zero() {
+        let remaining = self.state().closed_until.saturating_since(now);
+        if remaining.is_zero() {
             Ok(())
         } else {
-            Err(restored(left))
+            Err(restored(remaining))
         }
     }
 
@@ -88,12 +101,12 @@ impl Trust {
     }
 }
 
-/// The error while nothing may be granted.
-pub(super) fn restored(left: Duration) -> BackendError {
+/// Builds the error for a grant that is refused during the recovery pause.
+pub(super) fn restored(remaining: Duration) -> BackendError {
     let message = format!(
         "etcd was restored from an older state, or replaced: nothing is granted for {} s, until all earlier holds have \
          ended",
-        left.as_secs() + 1
+        remaining.as_secs() + 1
     );
     BackendError::new(ErrorCategory::Unavailable, CallOutcome::NotApplied, message)
         .with_reason("EtcdRestored")
@@ -121,15 +134,21 @@ mod tests {
         for restored in [header(1, 5), header(2, 500)] {
             let trust = Trust::default();
             assert_eq!(trust.check(header(1, 10), 0, at(1), HOUR).unwrap(), 10);
-            // An answer that was overtaken is older than what is known by now, and no sign of a restore.
+
+            // A response that was overtaken by a later one has an older revision. That does not
+            // indicate a restore.
             assert_eq!(trust.check(header(1, 9), 8, at(1), HOUR).unwrap(), 9);
             assert!(trust.may_grant(at(1)).is_ok());
-            let floor = trust.revision();
-            assert_eq!(floor, 10);
-            assert!(trust.check(restored, floor, at(2), HOUR).is_err());
+
+            let min_revision = trust.revision();
+            assert_eq!(min_revision, 10);
+            assert!(trust.check(restored, min_revision, at(2), HOUR).is_err());
+
             let refused = trust.may_grant(at(3_601)).unwrap_err();
             assert_eq!(refused.reason(), Some("EtcdRestored"));
             assert!(trust.may_grant(at(3_602)).is_ok());
+
+            // The restored cluster is the new baseline.
             assert!(trust.check(restored, trust.revision(), at(3), HOUR).is_ok());
         }
     }

@@ -1,4 +1,5 @@
-//! Checks the API server and the permissions of this account.
+//! The health check, which verifies that the API server is reachable and that the service account
+//! has the permissions it needs.
 
 use std::time::Duration;
 
@@ -12,37 +13,40 @@ use serde_json::{Value, json};
 
 use super::{KubernetesStore, errors::Operation};
 
-/// How long the result of a permission check is reused while nothing fails.
+/// How long the result of a permission check is cached, unless a health check fails first.
 const RIGHTS_FOR: Duration = Duration::from_mins(10);
 
-/// Permissions without which no lock can be granted.
+/// The operations without which no lock can be granted.
 const NEEDED: [Operation; 3] = [Operation::Get, Operation::Create, Operation::Update];
-/// Permissions to notify waiters.
+/// The operations that are needed to notify waiters of changes.
 const HINTS: [Operation; 2] = [Operation::List, Operation::Watch];
 
-/// The result of the last permission check.
+/// The time and the findings of the last permission check.
 #[derive(Default)]
 pub(super) struct Rights(Mutex<Option<(Instant, Vec<Finding>)>>);
 
 impl KubernetesStore {
-    /// Reads an object, which shows that the server answers and accepts the account. Also checks the account's
-    /// permissions, every ten minutes or after a failure.
+    /// Reads the floor's Lease, which proves that the server responds and accepts the service
+    /// account. Also checks the account's permissions, every ten minutes or after a failure.
     pub(super) async fn findings(&self) -> Result<Vec<Finding>, BackendError> {
         let now = self.config.clock.now();
-        let read = self.floor.read(self).await;
-        if read.is_ok()
-            && let Some((since, findings)) = &*self.rights.known()
-            && now.saturating_since(*since) < RIGHTS_FOR
+        let read_result = self.floor.read(self).await;
+        if read_result.is_ok()
+            && let Some((checked_at, findings)) = &*self.rights.known()
+            && now.saturating_since(*checked_at) < RIGHTS_FOR
         {
             return Ok(findings.clone());
         }
+
         *self.rights.known() = None;
         let missing = match self.missing().await {
             Ok(missing) => missing,
-            // The account may not create access reviews, so missing permissions show only in failed calls.
+            // The account is not allowed to create access reviews, so missing permissions will only
+            // show up as failed calls.
             Err(error) if error.category() == ErrorCategory::Config => Vec::new(),
             Err(error) => return Err(error),
         };
+
         let namespace = self.config.namespace.as_str();
         if let Some(verbs) = verbs(&missing, &NEEDED) {
             let message = format!(
@@ -55,13 +59,16 @@ impl KubernetesStore {
                 message,
             ));
         }
-        read?;
+
+        // A missing permission explains a failed read better than the read's own error, so that
+        // error is reported only now.
+        read_result?;
         let findings = findings(&missing, namespace);
         *self.rights.known() = Some((now, findings.clone()));
         Ok(findings)
     }
 
-    /// Whether this account has the permission.
+    /// Returns whether the service account is allowed to perform `operation` on Leases.
     async fn may(&self, operation: Operation) -> Result<bool, BackendError> {
         let review = json!({
             "apiVersion": "authorization.k8s.io/v1",
@@ -71,20 +78,22 @@ impl KubernetesStore {
                 "group": "coordination.k8s.io", "resource": "leases",
             }},
         });
-        let answer: Option<Value> = self.send(Operation::Review, "", Some(review)).await?;
-        Ok(answer.is_none_or(|answer| answer["status"]["allowed"] == true))
+
+        let response: Option<Value> = self.send(Operation::Review, "", Some(review)).await?;
+        Ok(response.is_none_or(|response| response["status"]["allowed"] == true))
     }
 
-    /// The missing permissions.
+    /// Returns the operations on Leases that the service account is not allowed to perform.
     async fn missing(&self) -> Result<Vec<Operation>, BackendError> {
-        let all = NEEDED.into_iter().chain(HINTS).chain([Operation::Delete]);
-        let asked = all.map(|operation| async move {
+        let operations = NEEDED.into_iter().chain(HINTS).chain([Operation::Delete]);
+        let reviews = operations.map(|operation| async move {
             Ok::<_, BackendError>((operation, self.may(operation).await?))
         });
-        let answers = try_join_all(asked).await?;
-        Ok(answers
+
+        let results = try_join_all(reviews).await?;
+        Ok(results
             .into_iter()
-            .filter(|(_, may)| !may)
+            .filter(|(_, is_allowed)| !is_allowed)
             .map(|(operation, _)| operation)
             .collect())
     }
@@ -96,8 +105,10 @@ impl Rights {
     }
 }
 
-fn verbs(missing: &[Operation], of: &[Operation]) -> Option<String> {
-    let verbs: Vec<_> = of
+/// Returns the comma-separated verbs of the `operations` that are in `missing`, or `None` if there
+/// are none.
+fn verbs(missing: &[Operation], operations: &[Operation]) -> Option<String> {
+    let verbs: Vec<_> = operations
         .iter()
         .filter(|operation| missing.contains(operation))
         .map(|operation| operation.verb())
@@ -105,27 +116,28 @@ fn verbs(missing: &[Operation], of: &[Operation]) -> Option<String> {
     (!verbs.is_empty()).then(|| verbs.join(", "))
 }
 
-/// Findings for missing permissions that grants do not need.
+/// Returns the findings for missing permissions that are not required to grant locks.
 fn findings(missing: &[Operation], namespace: &str) -> Vec<Finding> {
-    let finding = |reason, of: &[Operation], so: &str| {
-        let verbs = verbs(missing, of)?;
+    let finding = |reason, operations: &[Operation], consequence: &str| {
+        let verbs = verbs(missing, operations)?;
         Some(Finding {
             reason,
             is_fatal: false,
             message: format!(
-                "the service account may not {verbs} leases.coordination.k8s.io in namespace {namespace}, so {so}"
+                "the service account may not {verbs} leases.coordination.k8s.io in namespace {namespace}, so {consequence}"
             ),
         })
     };
-    let told = finding(
+
+    let hints_finding = finding(
         "HintsForbidden",
         &HINTS,
         "waiters learn of a free key only when they poll, every few seconds",
     );
-    let swept = finding(
+    let sweep_finding = finding(
         "SweepForbidden",
         &[Operation::Delete],
         "unused Leases are not removed",
     );
-    told.into_iter().chain(swept).collect()
+    hints_finding.into_iter().chain(sweep_finding).collect()
 }

@@ -1,4 +1,4 @@
-//! The configuration of the backend.
+//! Configuration of the Kubernetes backend.
 
 use std::time::Duration;
 
@@ -8,30 +8,30 @@ use pawl_lock::{Namespace, PolicyName};
 use super::Budget;
 use crate::Scope;
 
-/// The configuration of a [`super::Kubernetes`].
+/// The configuration of a [`Kubernetes`](super::Kubernetes) backend.
 #[derive(Clone)]
 pub struct KubernetesConfig {
-    /// The namespace of the Leases.
+    /// The namespace in which the Leases are created.
     pub namespace: Namespace,
-    /// The policy, whose name is part of the Leases' names.
+    /// The name of the policy, which is part of each Lease's name.
     pub policy: PolicyName,
-    /// Separates this policy's keys from those of others.
+    /// The scope that separates the keys of this policy from those of others.
     pub scope: Scope,
-    /// The access to the API server.
+    /// How to reach the API server and authenticate to it.
     pub access: ApiAccess,
-    /// The limit for requests, shared with other backends that have a clone of it.
+    /// The rate limit for requests. Backends that have clones of the same budget share the limit.
     pub budget: Budget,
-    /// How long the Leases of unused keys stay at least.
+    /// The minimum time for which the Lease of an unused key is kept.
     pub unused_after: Duration,
-    /// The local clock. Its wall time is corrected by the API server's.
+    /// The local clock. Its wall time is corrected to match the API server's.
     pub clock: Clock,
 }
 
-/// The access to the API server.
+/// Where the address and the credentials of the API server come from.
 #[derive(Clone)]
 pub enum ApiAccess {
-    /// `KUBECONFIG` or `~/.kube/config`, else the pod's service account.
+    /// From `KUBECONFIG` or `~/.kube/config`, or else from the pod's service account.
     Inferred,
-    /// This configuration.
+    /// From this client configuration.
     Given(Box<kube::Config>),
 }

@@ -1,4 +1,4 @@
-//! Converts errors of the API server and of the connection.
+//! Converts API server responses and connection failures to [`BackendError`]s.
 
 use std::error::Error as StdError;
 
@@ -13,16 +13,17 @@ use pawl_lock::{
 
 use crate::connection::pool;
 
-/// Maximum length of the server's message in an error, in bytes.
+/// The maximum number of characters of the server's message that an error includes.
 const MAX_WORDS: usize = 300;
 
-/// What servers answer to plain text at a port for TLS: those in Go, as the API server, and nginx.
+/// What a server responds to a plain HTTP request on a TLS port: first Go servers such as the API
+/// server, then nginx.
 const TLS_EXPECTED: [&str; 2] = [
     "HTTP request to an HTTPS server",
     "plain HTTP request was sent to HTTPS port",
 ];
 
-/// The operation of a request.
+/// The kind of a request to the API server.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Operation {
     Get,
@@ -31,11 +32,12 @@ pub(super) enum Operation {
     Create,
     Update,
     Delete,
+    /// Creates a `SelfSubjectAccessReview`. All other operations are on Leases.
     Review,
 }
 
 impl Operation {
-    /// The verb that a role must allow.
+    /// Returns the RBAC verb that a Role must allow for this operation.
     pub(super) const fn verb(self) -> &'static str {
         match self {
             Self::Get => "get",
@@ -54,7 +56,7 @@ impl Operation {
         }
     }
 
-    /// Whether the request may have taken effect if there was no answer.
+    /// Returns whether the request may have taken effect if it got no response, or a server error.
     pub(super) const fn outcome(self) -> CallOutcome {
         match self {
             Self::Create | Self::Update | Self::Delete => CallOutcome::Unknown,
@@ -63,22 +65,24 @@ impl Operation {
     }
 }
 
-/// Converts an answer that is neither a success nor a conflict.
+/// Converts a response that is neither a success nor a conflict.
 pub(super) fn refused(
     status: StatusCode,
     body: &[u8],
     operation: Operation,
     namespace: &str,
 ) -> BackendError {
-    let words = words(body);
-    if status == StatusCode::BAD_REQUEST && TLS_EXPECTED.iter().any(|text| words.contains(text)) {
+    let detail = words(body);
+    if status == StatusCode::BAD_REQUEST && TLS_EXPECTED.iter().any(|text| detail.contains(text)) {
         return BackendError::new(
             ErrorCategory::Tls,
             CallOutcome::NotApplied,
             format!("the API server {} (tls_expected)", explain("tls_expected")),
         );
     }
-    let (verb, resource) = (operation.verb(), operation.resource());
+
+    let verb = operation.verb();
+    let resource = operation.resource();
     let (category, outcome, message) = match status {
         StatusCode::UNAUTHORIZED => (
             ErrorCategory::Config,
@@ -90,12 +94,12 @@ pub(super) fn refused(
         StatusCode::FORBIDDEN => (
             ErrorCategory::Config,
             CallOutcome::NotApplied,
-            format!("the service account may not {verb} {resource} in namespace {namespace}: {words}"),
+            format!("the service account may not {verb} {resource} in namespace {namespace}: {detail}"),
         ),
         StatusCode::NOT_FOUND => (
             ErrorCategory::Config,
             CallOutcome::NotApplied,
-            format!("the API server has no namespace {namespace}: {words}"),
+            format!("the API server has no namespace {namespace}: {detail}"),
         ),
         StatusCode::TOO_MANY_REQUESTS => (
             ErrorCategory::Unavailable,
@@ -105,19 +109,20 @@ pub(super) fn refused(
         StatusCode::PAYLOAD_TOO_LARGE => (
             ErrorCategory::Full,
             CallOutcome::NotApplied,
-            format!("the object is too large for the API server: {words}"),
+            format!("the object is too large for the API server: {detail}"),
         ),
         status if status.is_server_error() => (
             ErrorCategory::Unavailable,
             operation.outcome(),
-            format!("the API server failed to {verb} a Lease ({}): {words}", status.as_u16()),
+            format!("the API server failed to {verb} a Lease ({}): {detail}", status.as_u16()),
         ),
         status => (
             ErrorCategory::Protocol,
             CallOutcome::NotApplied,
-            format!("the API server refused to {verb} a Lease ({}): {words}", status.as_u16()),
+            format!("the API server refused to {verb} a Lease ({}): {detail}", status.as_u16()),
         ),
     };
+
     let error = BackendError::new(category, outcome, message);
     if status == StatusCode::NOT_FOUND {
         error.with_reason(reasons::SCHEMA_MISSING)
@@ -126,7 +131,7 @@ pub(super) fn refused(
     }
 }
 
-/// Converts the error of a request without an answer.
+/// Converts the error of a request that got no response.
 pub(super) fn unanswered(error: &(dyn StdError + 'static)) -> BackendError {
     if let Some(kube::Error::Auth(error)) = error.downcast_ref() {
         let message = format!("the service account's token cannot be read: {error}");
@@ -135,8 +140,9 @@ pub(super) fn unanswered(error: &(dyn StdError + 'static)) -> BackendError {
     pool::unanswered("the API server", error, explain)
 }
 
-/// A failed handshake, with the remedy. A policy has no TLS settings for this backend: they are in the kubeconfig, or come with
-/// the service account.
+/// Explains a failed TLS handshake and how to fix it. The generic explanations do not always apply,
+/// because this backend takes its TLS settings from the kubeconfig or the service account instead
+/// of the policy.
 fn explain(reason: &str) -> &'static str {
     match reason {
         "not_tls" => {
@@ -157,7 +163,7 @@ fn explain(reason: &str) -> &'static str {
     }
 }
 
-/// There is neither a kubeconfig nor a service account.
+/// Builds the error for when there is neither a usable kubeconfig nor a service account.
 pub(super) fn no_access(error: &(dyn StdError + 'static)) -> BackendError {
     let message = "there is neither a kubeconfig nor a service account's token to reach the API server with \
                    (automountServiceAccountToken)";
@@ -165,7 +171,8 @@ pub(super) fn no_access(error: &(dyn StdError + 'static)) -> BackendError {
         .with_source(error.to_string())
 }
 
-/// A name that cannot be part of a request.
+/// Builds the error for a request that could not be constructed, such as one with an invalid name
+/// in its URL.
 pub(super) fn not_a_request(error: http::Error) -> BackendError {
     BackendError::new(
         ErrorCategory::Protocol,
@@ -175,14 +182,13 @@ pub(super) fn not_a_request(error: http::Error) -> BackendError {
     .with_source(error)
 }
 
-/// The server's message.
+/// Extracts the server's message from a response body, truncated and without control characters.
 fn words(body: &[u8]) -> String {
     let message = serde_json::from_slice::<Status>(body).map(|status| status.message);
     let text = message.unwrap_or_else(|_| String::from_utf8_lossy(body).into_owned());
-    let printable = text
-        .chars()
-        .map(|char| if char.is_control() { ' ' } else { char });
-    printable
+
+    text.chars()
+        .map(|char| if char.is_control() { ' ' } else { char })
         .take(MAX_WORDS)
         .collect::<String>()
         .trim()

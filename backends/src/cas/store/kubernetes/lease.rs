@@ -1,4 +1,7 @@
-//! A record as a Lease. The record is an annotation; the spec repeats its holder for people, and is never read.
+//! Converts between records and Lease objects.
+//!
+//! The record is stored in an annotation. The Lease's spec repeats the holder for human readers,
+//! and Pawl never reads it.
 
 use k8s_openapi::{
     api::coordination::v1::Lease, apimachinery::pkg::apis::meta::v1::MicroTime, jiff::Timestamp,
@@ -17,10 +20,11 @@ use crate::{
 const RECORD: &str = "pawl.dev/record";
 const SCOPE: &str = "pawl.dev/scope";
 
-/// The Leases of one scope: `pawl.<policy>.<name>`.
+/// Maps the records of one scope to Leases named `pawl.<policy>.<name>`, and back.
 pub(super) struct Leases {
     scope: Scope,
-    /// The policy's name, or a hash of the prefix that several policies share.
+    /// The policy's name or, if several policies share the scope through a prefix, a hash of that
+    /// prefix.
     policy: String,
 }
 
@@ -38,48 +42,54 @@ impl Leases {
         format!("pawl.{}.{}", self.policy, name.short(&self.scope))
     }
 
-    /// The query that selects all of them.
+    /// Returns the query parameter that selects all Leases of the scope.
     pub(super) fn selector(&self) -> String {
         format!("labelSelector={SCOPE}%3D{}", hash(self.scope.as_str()))
     }
 
-    /// The record in a Lease, and its name.
+    /// Returns the name and the contents of the record in a Lease, or `None` if it is not a lock,
+    /// fence or heartbeat of this scope.
     pub(super) fn named(&self, lease: Lease) -> Option<(RecordName, StoredRecord)> {
-        let object = lease.metadata.name.clone()?;
-        let short = object.strip_prefix(&format!("pawl.{}.", self.policy))?;
+        let lease_name = lease.metadata.name.clone()?;
+        let short_name = lease_name.strip_prefix(&format!("pawl.{}.", self.policy))?;
+
         let stored = stored(lease);
         Some((
-            RecordName::of_short(&self.scope, short, &stored.value)?,
+            RecordName::of_short(&self.scope, short_name, &stored.value)?,
             stored,
         ))
     }
 
-    /// The Lease that a write stores.
-    pub(super) fn object(&self, put: &ConditionalWrite<'_>, wall: i64) -> Value {
-        let mut metadata = put.version.map_or_else(|| json!({}), preconditions);
-        metadata["name"] = self.name(put.name).into();
-        metadata["annotations"] = json!({ RECORD: String::from_utf8_lossy(&put.value) });
+    /// Builds the Lease object for a write. `wall_clock_ms` becomes its `renewTime`.
+    pub(super) fn object(&self, write: &ConditionalWrite<'_>, wall_clock_ms: i64) -> Value {
+        let mut metadata = write.version.map_or_else(|| json!({}), preconditions);
+        metadata["name"] = self.name(write.name).into();
+        metadata["annotations"] = json!({ RECORD: String::from_utf8_lossy(&write.value) });
         metadata["labels"] = json!({
             SCOPE: hash(self.scope.as_str()),
             "pawl.dev/policy": self.policy,
             "app.kubernetes.io/managed-by": "pawl-sidecar",
         });
-        let claims = put.lock.iter().flat_map(|lock| &lock.claims);
+
+        let claims = write.lock.iter().flat_map(|lock| &lock.claims);
         for heartbeat in claims.filter_map(|claim| claim.heartbeat) {
             metadata["labels"][heartbeat_label(heartbeat.id)] = "".into();
         }
-        let mut spec = put.lock.and_then(holder).unwrap_or_else(|| json!({}));
-        spec["renewTime"] = time(wall);
+
+        let mut spec = write.lock.and_then(holder).unwrap_or_else(|| json!({}));
+        spec["renewTime"] = time(wall_clock_ms);
+
         json!({"apiVersion": "coordination.k8s.io/v1", "kind": "Lease", "metadata": metadata, "spec": spec})
     }
 }
 
-/// The label of the Leases with a hold that this heartbeat extends.
+/// Returns the label that marks the Leases whose holds this heartbeat extends.
 pub(super) fn heartbeat_label(id: HeartbeatId) -> String {
     format!("heartbeat.pawl.dev/{id}")
 }
 
-/// The record in a Lease. That of another program has an empty value, which is refused when it is parsed.
+/// Extracts the record from a Lease. A Lease of another program yields an empty value, which later
+/// fails to parse.
 pub(super) fn stored(lease: Lease) -> StoredRecord {
     let metadata = lease.metadata;
     let value = metadata.annotations.unwrap_or_default().remove(RECORD);
@@ -90,12 +100,14 @@ pub(super) fn stored(lease: Lease) -> StoredRecord {
     )
 }
 
-/// The fields that a write compares. Without the `uid`, the API server would create a deleted Lease anew.
+/// Returns the fields that make a write conditional on `version`. Without the `uid`, the API server
+/// would recreate a Lease that has been deleted.
 pub(super) fn preconditions(version: &RecordVersion) -> Value {
-    let (uid, version) = version.0.split_once('/').unwrap_or_default();
-    json!({"uid": uid, "resourceVersion": version})
+    let (uid, resource_version) = version.0.split_once('/').unwrap_or_default();
+    json!({"uid": uid, "resourceVersion": resource_version})
 }
 
+/// Builds the spec fields that show who holds the lock, or returns `None` if nobody does.
 fn holder(record: &LockRecord) -> Option<Value> {
     let mut holders = record.claims.iter().filter(|claim| claim.is_held());
     let first = holders.next()?;
@@ -103,6 +115,7 @@ fn holder(record: &LockRecord) -> Option<Value> {
         0 => first.owner.to_string(),
         more => format!("{} and {more} more", first.owner),
     };
+
     Some(json!({
         "holderIdentity": identity,
         "leaseDurationSeconds": first.ttl.as_millis().div_ceil(1_000),
@@ -110,6 +123,6 @@ fn holder(record: &LockRecord) -> Option<Value> {
     }))
 }
 
-fn time(millis: i64) -> Value {
-    json!(Timestamp::from_millisecond(millis).ok().map(MicroTime))
+fn time(unix_ms: i64) -> Value {
+    json!(Timestamp::from_millisecond(unix_ms).ok().map(MicroTime))
 }

@@ -1,4 +1,4 @@
-//! Requests to the API server.
+//! Sends requests to the API server.
 
 use std::time::Duration;
 
@@ -25,7 +25,7 @@ use crate::{
 };
 
 impl Dialer for ApiAccess {
-    /// It reloads tokens and certificates from their files when they change.
+    /// The client reloads tokens and certificates when their files change.
     type Connection = Client;
 
     async fn dial(&self, _: usize, _: &CancellationToken) -> Result<Client, BackendError> {
@@ -40,6 +40,7 @@ impl Dialer for ApiAccess {
 }
 
 impl KubernetesStore {
+    /// Appends `path` to the URL of the namespace's Lease collection.
     pub(super) fn url(&self, path: &str) -> String {
         format!(
             "/apis/coordination.k8s.io/v1/namespaces/{}/leases{path}",
@@ -47,68 +48,83 @@ impl KubernetesStore {
         )
     }
 
-    /// Sends a request; `path` follows that of the namespace's Leases. Answers `None` if the object is missing or has another version.
+    /// Sends a request and decodes the response. `path` is relative to the namespace's Lease
+    /// collection.
+    ///
+    /// Returns `None` if the object does not exist or has a different version.
     pub(super) async fn send<T: DeserializeOwned>(
         &self,
         operation: Operation,
         path: &str,
         body: Option<Value>,
     ) -> Result<Option<T>, BackendError> {
-        let (budget, clock) = (&self.config.budget, &self.config.clock);
+        let budget = &self.config.budget;
+        let clock = &self.config.clock;
         budget.may_send(clock.now(), URGENT_WAIT)?;
+
         let namespace = self.config.namespace.as_str();
-        let leases = self.url(path);
+        let lease_url = self.url(path);
         let (method, url) = match operation {
-            Operation::Get | Operation::List | Operation::Watch => (Method::GET, leases),
-            // A write never takes effect later than this after its arrival.
-            Operation::Create => (Method::POST, leases + "?timeout=5s"),
-            Operation::Update => (Method::PUT, leases + "?timeout=5s"),
-            Operation::Delete => (Method::DELETE, leases),
+            Operation::Get | Operation::List | Operation::Watch => (Method::GET, lease_url),
+            // The timeout bounds how long after its arrival a write can take effect.
+            Operation::Create => (Method::POST, lease_url + "?timeout=5s"),
+            Operation::Update => (Method::PUT, lease_url + "?timeout=5s"),
+            Operation::Delete => (Method::DELETE, lease_url),
             Operation::Review => (
                 Method::POST,
                 "/apis/authorization.k8s.io/v1/selfsubjectaccessreviews".to_owned(),
             ),
         };
         let body = body.map_or_else(Body::empty, |body| body.to_string().into_bytes().into());
-        let request = Request::builder().method(method).uri(url);
-        let request = request
+        let request = Request::builder()
+            .method(method)
+            .uri(url)
             .header(header::CONTENT_TYPE, "application/json")
             .body(body)
             .map_err(errors::not_a_request)?;
-        let client = self.link.connection().await?;
-        let sent = self.server_clock.start_request();
-        let answer = pool::exchange(&client, client.send(request)).await;
-        let answer = answer.map_err(|error| errors::unanswered(&*error))?;
-        self.server_clock.observe_date(sent, answer.headers());
 
-        let pause = answer.headers().get(header::RETRY_AFTER);
-        if let Some(seconds) = pause.and_then(|pause| pause.to_str().ok()?.parse().ok()) {
+        let client = self.link.connection().await?;
+        let sent_at = self.server_clock.start_request();
+        let result = pool::exchange(&client, client.send(request)).await;
+        let response = result.map_err(|error| errors::unanswered(&*error))?;
+        self.server_clock.observe_date(sent_at, response.headers());
+
+        let retry_after = response.headers().get(header::RETRY_AFTER);
+        if let Some(seconds) = retry_after.and_then(|value| value.to_str().ok()?.parse().ok()) {
             budget.pause(clock.now(), Duration::from_secs(seconds));
         }
-        match answer.status() {
+
+        match response.status() {
             StatusCode::CONFLICT => Ok(None),
             StatusCode::NOT_FOUND if operation != Operation::Create => Ok(None),
             status if status.is_success() => {
-                serde_json::from_slice(answer.body()).map_err(|error| {
-                    let what = "the answer of the API server cannot be parsed";
-                    BackendError::new(ErrorCategory::Protocol, operation.outcome(), what)
+                serde_json::from_slice(response.body()).map_err(|error| {
+                    let message = "the answer of the API server cannot be parsed";
+                    BackendError::new(ErrorCategory::Protocol, operation.outcome(), message)
                         .with_source(error)
                 })
             }
-            status => Err(errors::refused(status, answer.body(), operation, namespace)),
+            status => Err(errors::refused(
+                status,
+                response.body(),
+                operation,
+                namespace,
+            )),
         }
     }
 
-    /// A page of the records that a query selects, and the version of the list.
+    /// Lists one page of the records that `query` selects. Also returns the list's
+    /// `resourceVersion`.
     pub(super) async fn page(
         &self,
         query: &str,
-        from: Option<String>,
+        continue_token: Option<String>,
     ) -> Result<(RecordPage, String), BackendError> {
-        let from = from.unwrap_or_default();
-        let path = format!("?{query}&limit=200&continue={from}");
+        let continue_token = continue_token.unwrap_or_default();
+        let path = format!("?{query}&limit=200&continue={continue_token}");
         let list: Option<List<Lease>> = self.send(Operation::List, &path, None).await?;
         let List { items, metadata } = list.unwrap_or_default();
+
         let records = items
             .into_iter()
             .filter_map(|lease| self.leases.named(lease));
@@ -120,15 +136,19 @@ impl KubernetesStore {
     }
 }
 
-/// Creates a client without buffering, automatic retries and logging, because the callers are responsible for them.
+/// Builds a client without buffering, automatic retries or logging, because the callers take care
+/// of those.
 fn connect(mut config: Config) -> Result<Client, kube::Error> {
-    let agent = concat!("pawl-sidecar/", env!("CARGO_PKG_VERSION"));
-    config
-        .headers
-        .push((header::USER_AGENT, header::HeaderValue::from_static(agent)));
+    let user_agent = concat!("pawl-sidecar/", env!("CARGO_PKG_VERSION"));
+    config.headers.push((
+        header::USER_AGENT,
+        header::HeaderValue::from_static(user_agent),
+    ));
+
     let tls = config.rustls_https_connector_with_connector(pool::tcp())?;
-    // The API server closes a connection that is idle for 90 s.
+    // Close idle connections before the API server does, which is after 90 s.
     let client = pool::builder(Duration::from_mins(1)).build::<_, Body>(tls);
+
     let service = ServiceBuilder::new()
         .layer(config.base_uri_layer())
         .option_layer(config.auth_layer()?)

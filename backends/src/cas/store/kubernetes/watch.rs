@@ -1,6 +1,7 @@
-//! Receives the changes of the records in use.
+//! Watches the records that are in use.
 //!
-//! Each watch needs a connection of its own. So a process that uses many records watches its whole scope instead.
+//! Each watch needs its own connection, so a process that uses many records watches its whole scope
+//! instead.
 
 use std::{
     collections::{HashMap, HashSet},
@@ -24,36 +25,46 @@ use crate::cas::{
     watches,
 };
 
-/// The most records with a watch of their own.
+/// The maximum number of records that are watched individually.
 const MAX_WATCHES: usize = 16;
-/// The server ends a watch after 290 s. One that lasts longer has a silent connection.
+/// The server closes a watch after the requested 290 s. One that lasts this long must be on a dead
+/// connection.
 const LONGEST: Duration = Duration::from_mins(5);
 
 impl KubernetesStore {
-    /// Does not end.
+    /// Starts and stops watches as `watcher` requests, and reports their changes to it. Never
+    /// returns.
     pub(super) async fn keep_watching(&self, watcher: &impl Watcher) {
         let mut names = HashSet::new();
-        // The watch of the scope has no name.
+        // The key `None` stands for the watch on the whole scope.
         let mut running: HashMap<Option<RecordName>, AbortHandle> = HashMap::new();
         let mut watches = FuturesUnordered::new();
+
         loop {
             tokio::select! {
-                watch = watcher.next_watch() => match watch {
+                command = watcher.next_watch() => match command {
                     WatchCommand::Begin(name, _) => names.insert(Some(name)),
                     WatchCommand::End(name) => names.remove(&Some(name)),
                 },
                 Some(_) = watches.next() => continue,
             };
-            // Two limits, so that one record more or less does not replace all watches each time.
-            let most = if running.contains_key(&None) {
+
+            // The threshold for leaving the scope watch is lower than for entering it, so that a
+            // single record coming and going does not replace all watches each time.
+            let max_watches = if running.contains_key(&None) {
                 MAX_WATCHES / 4
             } else {
                 MAX_WATCHES
             };
-            let scope = HashSet::from([None]);
-            let wanted = if names.len() > most { &scope } else { &names };
-            for (_, watch) in running.extract_if(|name, _| !wanted.contains(name)) {
-                watch.abort();
+            let whole_scope = HashSet::from([None]);
+            let wanted = if names.len() > max_watches {
+                &whole_scope
+            } else {
+                &names
+            };
+
+            for (_, handle) in running.extract_if(|name, _| !wanted.contains(name)) {
+                handle.abort();
             }
             for name in wanted {
                 running.entry(name.clone()).or_insert_with(|| {
@@ -65,45 +76,50 @@ impl KubernetesStore {
         }
     }
 
-    /// Watches a record, or the scope. Does not end.
+    /// Watches one record or, if `name` is `None`, the whole scope. Restarts the watch after a
+    /// backoff whenever it closes. Never returns.
     async fn follow(&self, watcher: &impl Watcher, name: Option<RecordName>) {
         let query = match &name {
             Some(name) => format!("fieldSelector=metadata.name%3D{}", self.leases.name(name)),
             None => self.leases.selector(),
         };
+
         let watch = async {
             let mut failures = 0;
             loop {
-                let ended = self.watch_once(watcher, &query, &mut failures).await;
-                watches::pause(&mut failures, ended).await;
+                let result = self.watch_once(watcher, &query, &mut failures).await;
+                watches::pause(&mut failures, result).await;
             }
         };
+
         tokio::select! {
             () = watch => {}
             () = self.keep_reading_holds(watcher), if name.is_none() => {}
         }
     }
 
-    /// Reports the records that a query selects. Returns the version of their list.
+    /// Reports all records that `query` selects, and returns the list's `resourceVersion`.
     async fn report_all(
         &self,
         watcher: &impl Watcher,
         query: &str,
     ) -> Result<String, BackendError> {
-        let mut from = None;
+        let mut continue_token = None;
         loop {
-            let (page, version) = self.page(query, from).await?;
+            let (page, version) = self.page(query, continue_token).await?;
             for (name, stored) in page.records {
                 watcher.changed(&name, Some(stored), self.wall_clock_ms());
             }
-            from = page.next;
-            if from.is_none() {
+
+            continue_token = page.next;
+            if continue_token.is_none() {
                 return Ok(version);
             }
         }
     }
 
-    /// Reports the present state, and then its changes. So only deletions can be missed between two watches.
+    /// Reports the current records and then their changes, until the watch closes. Because it
+    /// starts with a list, only deletions can be missed between two watches.
     async fn watch_once(
         &self,
         watcher: &impl Watcher,
@@ -115,6 +131,7 @@ impl KubernetesStore {
         if *failures > 0 {
             watcher.resync();
         }
+
         let client = self.link.connection().await?;
         let url = self.url(&format!(
             "?watch=true&{query}&resourceVersion={version}&timeoutSeconds=290"
@@ -122,7 +139,8 @@ impl KubernetesStore {
         let request = http::Request::get(url)
             .body(Vec::new())
             .map_err(errors::not_a_request)?;
-        let report = async {
+
+        let report_events = async {
             let mut events = pin!(client.request_events::<Lease>(request).await?);
             while let Some(event) = events.try_next().await? {
                 let (lease, exists) = match event {
@@ -138,9 +156,12 @@ impl KubernetesStore {
             }
             Ok(())
         };
+
         tokio::select! {
-            ended = report => ended.map_err(|error| match error {
-                kube::Error::Api(status) if status.code < 500 => BackendError::not_applied(ErrorCategory::Config, status.message),
+            result = report_events => result.map_err(|error| match error {
+                kube::Error::Api(status) if status.code < 500 => {
+                    BackendError::not_applied(ErrorCategory::Config, status.message)
+                }
                 error => errors::unanswered(&error),
             }),
             () = client.discarded() => Ok(()),
@@ -148,20 +169,25 @@ impl KubernetesStore {
         }
     }
 
-    /// Lists the records that the heartbeats of this process extend, so often that no renewal has to read its own. Does not end.
+    /// Periodically lists the records whose holds this process's heartbeats extend. Never returns.
+    ///
+    /// A renewal has to read its record if it has not been seen for 3/5 of the ttl. Listing every
+    /// 2/5 of the ttl avoids those reads.
     async fn keep_reading_holds(&self, watcher: &impl Watcher) {
-        let mut due: HashMap<HeartbeatId, Instant> = HashMap::new();
+        let mut next_list_at: HashMap<HeartbeatId, Instant> = HashMap::new();
         loop {
             let now = self.config.clock.now();
-            due.retain(|_, due| *due > now);
+            next_list_at.retain(|_, due| *due > now);
             let mut heartbeats = watcher.own_heartbeats(now);
-            heartbeats.retain(|(id, _)| !due.contains_key(id));
+            heartbeats.retain(|(id, _)| !next_list_at.contains_key(id));
+
             for (id, ttl) in heartbeats {
-                due.insert(id, now.saturating_add(ttl / 5 * 2));
-                // After an error the renewals read their records.
+                next_list_at.insert(id, now.saturating_add(ttl / 5 * 2));
+                // An error can be ignored, because the renewals then read their records themselves.
                 let query = format!("labelSelector={}", heartbeat_label(id));
                 drop(self.report_all(watcher, &query).await);
             }
+
             sleep(Duration::from_millis(250)).await;
         }
     }

@@ -1,4 +1,4 @@
-//! The unsafe settings that a server shows to its clients.
+//! The health check, which reports the problems that a client can see in an ensemble.
 
 use pawl_crds::conditions::reasons;
 use pawl_lock::{BackendError, backend::Finding};
@@ -8,19 +8,21 @@ use super::{
     wire::{Op, Reply},
 };
 
-/// Where the servers of an ensemble list themselves. A standalone server leaves it empty.
+/// The node that lists the members of the ensemble. It is empty on a standalone server.
 const MEMBERS: &str = "/zookeeper/config";
 
-/// Asks the leader for an answer, and returns what is unsafe.
+/// Verifies with a `sync` that the leader is reachable, and checks for a single voting member and
+/// clock skew.
 pub(super) async fn findings(store: &ZookeeperStore) -> Result<Vec<Finding>, BackendError> {
-    let link = store.link.connection().await?;
+    let session = store.link.connection().await?;
     let ops = vec![
         Op::Sync(MEMBERS.to_owned()),
         Op::GetData(MEMBERS.to_owned()),
     ];
-    let replies = store.call(&link, ops).await?;
+    let replies = store.call(&session, ops).await?;
+
     let mut findings = Vec::new();
-    // A server that hides the list has no such finding.
+    // If the server denies access to the member list, the check is skipped.
     if let Some(Ok(Reply::Data(members, _))) = replies.get(1)
         && is_alone(members)
     {
@@ -30,25 +32,26 @@ pub(super) async fn findings(store: &ZookeeperStore) -> Result<Vec<Finding>, Bac
             message: format!(
                 "the ZooKeeper server {} has no other servers: locks cannot be acquired or renewed while it is down, and are lost \
                  with its disk; use an ensemble of three or more",
-                link.connection.server
+                session.connection.server
             ),
         });
     }
 
-    let ensemble = store.link.dial();
-    if ensemble.server_clock.is_correcting() {
-        ensemble.measure_clock(&link).await?;
+    let dialer = store.link.dial();
+    if dialer.server_clock.is_correcting() {
+        dialer.measure_clock(&session).await?;
     }
-    findings.extend(ensemble.server_clock.finding());
+    findings.extend(dialer.server_clock.finding());
     Ok(findings)
 }
 
+/// Returns whether the member list has fewer than two voting servers.
 fn is_alone(members: &[u8]) -> bool {
     let members = String::from_utf8_lossy(members);
-    let votes = members
+    let voters = members
         .lines()
         .filter(|line| line.starts_with("server.") && !line.contains(":observer"));
-    votes.count() < 2
+    voters.count() < 2
 }
 
 #[cfg(test)]
@@ -59,6 +62,7 @@ mod tests {
     fn a_server_with_others_is_not_alone() {
         let member = "server.1=a:2888:3888:participant;0.0.0.0:2181\n";
         let observer = "server.2=b:2888:3888:observer\nversion=0";
+
         assert!(is_alone(b""));
         assert!(is_alone(format!("{member}{observer}").as_bytes()));
         assert!(!is_alone(format!("{member}{member}version=0").as_bytes()));

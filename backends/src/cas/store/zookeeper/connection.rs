@@ -1,4 +1,7 @@
-//! One connection to one server: its login, its calls in order, its pings. Its session owns nothing, and ends after it.
+//! A connection to one ZooKeeper server. It logs in, pipelines calls and sends pings.
+//!
+//! Each connection has its own session, which owns no nodes and is left to expire when the
+//! connection closes.
 
 use std::{collections::VecDeque, time::Duration};
 
@@ -20,63 +23,73 @@ use super::{
     wire::{self, Access, Op, Reply},
 };
 
-/// How many calls are queued for the socket before callers have to wait.
+/// How many calls can be queued for sending before callers have to wait.
 const QUEUE: usize = 256;
-/// The timeout of the session in milliseconds. The server changes it to its own limits.
+/// The requested session timeout, in milliseconds. The server clamps it to its own limits.
 const SESSION: i32 = 30_000;
 
-/// An answer or an error code for each operation of a call.
+/// The reply or error code for each operation of a call, in order.
 pub(super) type Replies = Vec<Result<Reply, Code>>;
 
-/// A connection with a session.
+/// A connection to one server, with an established session.
 pub(super) struct Connection {
+    /// The server's `host:port`.
     pub(super) server: String,
-    /// The paths that watches reported. Each watch reports once, so there are no more of them than watches.
+    /// The paths from watch notifications. Each watch fires only once, so the number of watches
+    /// bounds this queue.
     pub(super) changes: tokio::sync::Mutex<mpsc::UnboundedReceiver<String>>,
     calls: mpsc::Sender<Call>,
     _task: JoinSet<()>,
 }
 
-/// Operations that leave in one piece, and are executed in their order.
+/// Operations that are sent together, and that the server executes in order.
 struct Call {
     ops: Vec<Op>,
+    /// The replies that have arrived so far.
     replies: Replies,
     answer: oneshot::Sender<Replies>,
 }
 
-/// The calls whose answers are awaited, oldest first, with the xid of the next answer.
+/// The calls that are waiting for replies, oldest first, each with the xid of its next reply.
 type Sent = Mutex<VecDeque<(i32, Call)>>;
 
 impl Connection {
+    /// Connects to `server`, opens a session and logs in. The connection cancels `closed` when it
+    /// ends.
     pub(super) async fn open(
         server: &str,
         config: &ZookeeperConfig,
-        left: &CancellationToken,
+        closed: &CancellationToken,
     ) -> Result<Self, BackendError> {
-        let (mut out, mut access) = (Vec::new(), Access::Open);
-        wire::connect(&mut out, SESSION);
+        let mut handshake = Vec::new();
+        let mut acl = Access::Open;
+        wire::connect(&mut handshake, SESSION);
         if let Some(login) = (config.login)()? {
-            wire::login(&mut out, &login.username, login.password.expose());
-            access = Access::Creator;
+            wire::login(&mut handshake, &login.username, login.password.expose());
+            acl = Access::Creator;
         }
+
         let tls = config.tls.as_ref().map(|tls| tls()).transpose()?;
-        let mut stream = dial::open(server, tls, &out).await?;
+        let mut stream = dial::open(server, tls, &handshake).await?;
         let mut input = BytesMut::new();
-        let session = dial::receive_session(server, config.tls.is_some(), &mut *stream, &mut input);
-        let ping = Duration::from_millis(session.await?) / 3;
+        let session_timeout_ms =
+            dial::receive_session(server, config.tls.is_some(), &mut *stream, &mut input).await?;
+        let ping_interval = Duration::from_millis(session_timeout_ms) / 3;
+
         let (calls, queue) = mpsc::channel(QUEUE);
-        let (changed, changes) = mpsc::unbounded_channel();
+        let (changes_tx, changes) = mpsc::unbounded_channel();
         let (reader, writer) = tokio::io::split(stream);
         let mut task = JoinSet::new();
-        let ends = left.clone().drop_guard();
+        let cancel_on_close = closed.clone().drop_guard();
         task.spawn(async move {
-            let _ends = ends;
-            let sent = Sent::default();
+            let _cancel_on_close = cancel_on_close;
+            let in_flight = Sent::default();
             tokio::select! {
-                _ = send(writer, queue, &sent, access, ping) => {}
-                _ = receive(reader, input, &sent, changed) => {}
+                _ = send(writer, queue, &in_flight, acl, ping_interval) => {}
+                _ = receive(reader, input, &in_flight, changes_tx) => {}
             }
         });
+
         Ok(Self {
             server: server.to_owned(),
             changes: changes.into(),
@@ -85,78 +98,84 @@ impl Connection {
         })
     }
 
-    /// Sends at least one operation, and returns an answer for each. If the future is dropped, they may still take effect.
+    /// Sends `ops`, which must not be empty, and returns one reply for each. If the future is
+    /// dropped, the operations may still take effect.
     pub(super) async fn call(&self, ops: Vec<Op>) -> Result<Replies, BackendError> {
-        let (answer, answered) = oneshot::channel();
+        let (reply_tx, reply_rx) = oneshot::channel();
         let replies = Vec::with_capacity(ops.len());
-        // If the connection has ended, the call is dropped with its sender.
-        drop(
-            self.calls
-                .send(Call {
-                    ops,
-                    replies,
-                    answer,
-                })
-                .await,
-        );
-        answered.await.map_err(|_| errors::broken(&self.server))
+        let call = Call {
+            ops,
+            replies,
+            answer: reply_tx,
+        };
+
+        // If the connection has closed, the call is dropped along with `reply_tx`, so the receive
+        // below fails.
+        drop(self.calls.send(call).await);
+        reply_rx.await.map_err(|_| errors::broken(&self.server))
     }
 }
 
-/// Sends calls, and a ping after each `pause` without one. Ends with the connection.
+/// Sends queued calls, and a ping whenever there has been no call for `ping_interval`. Returns when
+/// the connection closes.
 async fn send(
     mut writer: WriteHalf<Box<dyn Stream>>,
     mut queue: mpsc::Receiver<Call>,
-    sent: &Sent,
-    access: Access,
-    pause: Duration,
+    in_flight: &Sent,
+    acl: Access,
+    ping_interval: Duration,
 ) -> Option<()> {
     let mut xid = 0;
     loop {
-        let (mut calls, mut out) = (Vec::new(), Vec::new());
-        match timeout(pause, queue.recv_many(&mut calls, QUEUE)).await {
+        let mut calls = Vec::new();
+        let mut out = Vec::new();
+        match timeout(ping_interval, queue.recv_many(&mut calls, QUEUE)).await {
             Ok(0) => return None,
             Ok(_) => {}
             Err(_) => wire::ping(&mut out),
         }
-        // A call whose caller has left need not have an effect.
+
+        // Skip the calls that their callers have cancelled.
         for call in calls.into_iter().filter(|call| !call.answer.is_closed()) {
-            // Negative numbers have a meaning of their own.
+            // Wrap around before the xid can overflow. Negative xids are reserved.
             xid %= i32::MAX / 2;
-            let first = xid;
+            let first_xid = xid;
             for op in &call.ops {
-                wire::request(&mut out, xid, op, access);
+                wire::request(&mut out, xid, op, acl);
                 xid += 1;
             }
-            sent.lock().push_back((first, call));
+            in_flight.lock().push_back((first_xid, call));
         }
+
         writer.write_all(&out).await.ok()?;
         writer.flush().await.ok()?;
     }
 }
 
-/// Passes on answers and notifications. Ends when the connection is of no more use.
+/// Passes replies to their calls, and watch notifications to `changes_tx`. Returns when the
+/// connection is no longer usable.
 async fn receive(
     mut reader: ReadHalf<Box<dyn Stream>>,
     mut input: BytesMut,
-    sent: &Sent,
-    changed: mpsc::UnboundedSender<String>,
+    in_flight: &Sent,
+    changes_tx: mpsc::UnboundedSender<String>,
 ) -> Option<()> {
     loop {
         while let Some(packet) = take_packet(&mut input).ok()? {
             let mut body = &packet[..];
             let (xid, code) = wire::read_head(&mut body).ok()?;
             match xid {
-                wire::NOTIFICATION => changed
+                wire::NOTIFICATION => changes_tx
                     .send(wire::read_notification(&mut body).ok()?)
                     .ok()?,
                 wire::PING | wire::AUTH => {}
-                _ => reply(&mut sent.lock(), xid, code, body)?,
+                _ => reply(&mut in_flight.lock(), xid, code, body)?,
             }
             if code.ends_connection() {
                 return None;
             }
         }
+
         input.reserve(4_096);
         reader
             .read_buf(&mut input)
@@ -166,18 +185,28 @@ async fn receive(
     }
 }
 
-/// Adds an answer to the oldest call; `None` if it does not belong there.
-fn reply(sent: &mut VecDeque<(i32, Call)>, xid: i32, code: Code, mut body: &[u8]) -> Option<()> {
-    let (next, call) = sent.front_mut().filter(|(next, _)| *next == xid)?;
-    *next += 1;
+/// Adds a reply to the oldest call in flight, and completes the call with its last reply. Returns
+/// `None` if the reply is out of order or malformed.
+fn reply(
+    in_flight: &mut VecDeque<(i32, Call)>,
+    xid: i32,
+    code: Code,
+    mut body: &[u8],
+) -> Option<()> {
+    let (expected_xid, call) = in_flight
+        .front_mut()
+        .filter(|(expected_xid, _)| *expected_xid == xid)?;
+    *expected_xid += 1;
+
     let reply = match code {
         Code(0) => call.ops.get(call.replies.len())?.read(&mut body).ok()?,
         code => Err(code),
     };
     call.replies.push(reply);
+
     if call.replies.len() == call.ops.len() {
-        let (_, call) = sent.pop_front()?;
-        // The caller may have left.
+        let (_, call) = in_flight.pop_front()?;
+        // The caller may have cancelled the call.
         drop(call.answer.send(call.replies));
     }
     Some(())

@@ -1,4 +1,4 @@
-//! How a connection to a server is made, until there is a session.
+//! Connects to a server and performs the handshake that opens a session.
 
 use std::sync::Arc;
 
@@ -15,21 +15,22 @@ use tokio_rustls::TlsConnector;
 
 use super::wire;
 
-/// A stream of bytes to a server, encrypted or not.
+/// A byte stream to a server, with or without TLS.
 pub(super) trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> Stream for T {}
 
-/// Opens a stream to a server, and sends the first requests.
+/// Opens a stream to `server`, and sends the encoded `handshake` requests.
 pub(super) async fn open(
     server: &str,
     tls: Option<Arc<rustls::ClientConfig>>,
-    requests: &[u8],
+    handshake: &[u8],
 ) -> Result<Box<dyn Stream>, BackendError> {
     let tcp = TcpStream::connect(server).await.map_err(|error| {
-        let what = format!("cannot be reached: {error}");
-        failed(server, ErrorCategory::Connection, &what)
+        let problem = format!("cannot be reached: {error}");
+        failed(server, ErrorCategory::Connection, &problem)
     })?;
     let _ = tcp.set_nodelay(true);
+
     let mut stream: Box<dyn Stream> = match tls {
         None => Box::new(tcp),
         Some(tls) => {
@@ -42,24 +43,26 @@ pub(super) async fn open(
                     "has no name that a certificate can have",
                 )
             })?;
-            let connecting = TlsConnector::from(tls).connect(name, tcp).await;
-            Box::new(connecting.map_err(|error| untrusted(server, &error))?)
+            let result = TlsConnector::from(tls).connect(name, tcp).await;
+            Box::new(result.map_err(|error| untrusted(server, &error))?)
         }
     };
-    // An error here appears as a closed connection when the answer is read.
-    let _ = stream.write_all(requests).await;
+
+    // A write error shows up as a closed connection when the reply is read.
+    let _ = stream.write_all(handshake).await;
     let _ = stream.flush().await;
     Ok(stream)
 }
 
-/// Reads the answer to the request for a session: its timeout in milliseconds. Bytes that follow it stay in `input`.
+/// Reads the reply to the connect request, and returns the session timeout in milliseconds. Any
+/// bytes after the reply remain in `input`.
 pub(super) async fn receive_session(
     server: &str,
     has_tls: bool,
     stream: &mut dyn Stream,
     input: &mut BytesMut,
 ) -> Result<u64, BackendError> {
-    let foreign = || {
+    let not_zookeeper = || {
         failed(
             server,
             ErrorCategory::Config,
@@ -67,56 +70,64 @@ pub(super) async fn receive_session(
         )
         .with_reason(reasons::VERSION_UNSUPPORTED)
     };
+
     let body = loop {
         match take_packet(input) {
             Ok(Some(body)) => break body,
             Ok(None) => {}
-            Err(wire::Garbled) => return Err(foreign()),
+            Err(wire::Garbled) => return Err(not_zookeeper()),
         }
         match stream.read_buf(input).await {
             Ok(1..) => {}
-            // With TLS 1.3 the server refuses a client's certificate only after the handshake.
+            // With TLS 1.3, the server rejects a client certificate only after the handshake.
             Err(error) if tls_reason_in(&error).is_some() => return Err(untrusted(server, &error)),
             _ if input.is_empty() => return Err(closed(server, has_tls)),
-            _ => return Err(foreign()),
+            _ => return Err(not_zookeeper()),
         }
     };
-    wire::read_session(&body).map_err(|_| foreign())
+
+    wire::read_session(&body).map_err(|_| not_zookeeper())
 }
 
-/// The server does not say why it gives no session.
+/// Builds the error for a server that closed the connection instead of opening a session. The
+/// server gives no reason, so the message lists the possible ones.
 fn closed(server: &str, has_tls: bool) -> BackendError {
-    let about_tls = if has_tls {
+    let tls_cause = if has_tls {
         "does not accept the client certificate (tls.clientCertSecretRef)"
     } else {
         "expects TLS at this port"
     };
-    let what = format!(
+    let problem = format!(
         "closed the connection before there was a session: its ensemble has no quorum, it takes no more clients \
-         (maxClientCnxns), or it {about_tls}"
+         (maxClientCnxns), or it {tls_cause}"
     );
-    failed(server, ErrorCategory::Unavailable, &what)
+    failed(server, ErrorCategory::Unavailable, &problem)
 }
 
+/// Builds the error for a failed TLS handshake.
 fn untrusted(server: &str, error: &std::io::Error) -> BackendError {
     if let Some(reason) = tls_reason_in(error) {
-        let what = format!("{} ({reason})", tls_explanation(reason));
-        return failed(server, ErrorCategory::Tls, &what);
+        let problem = format!("{} ({reason})", tls_explanation(reason));
+        return failed(server, ErrorCategory::Tls, &problem);
     }
-    // A server without TLS closes the connection when it receives a handshake, and so does a proxy whose server is down.
-    let what = format!(
+
+    // A server without TLS closes the connection when it receives a TLS handshake, and so does a
+    // proxy whose upstream is down.
+    let problem = format!(
         "closed the connection: it cannot serve now, or it {} (not_tls)",
         tls_explanation("not_tls")
     );
-    failed(server, ErrorCategory::Unavailable, &what)
+    failed(server, ErrorCategory::Unavailable, &problem)
 }
 
-pub(super) fn failed(server: &str, category: ErrorCategory, what: &str) -> BackendError {
-    let message = format!("the ZooKeeper server {server} {what}");
+/// Builds an error that occurred while connecting. `problem` completes a sentence whose subject is
+/// the server.
+pub(super) fn failed(server: &str, category: ErrorCategory, problem: &str) -> BackendError {
+    let message = format!("the ZooKeeper server {server} {problem}");
     BackendError::not_applied(category, message)
 }
 
-/// Takes the first packet off, if it is complete.
+/// Removes the first packet from `input` and returns its body, or `None` if it is still incomplete.
 pub(super) fn take_packet(input: &mut BytesMut) -> Result<Option<BytesMut>, wire::Garbled> {
     let Some(length) = input.first_chunk::<4>() else {
         return Ok(None);
@@ -125,6 +136,7 @@ pub(super) fn take_packet(input: &mut BytesMut) -> Result<Option<BytesMut>, wire
     if length > wire::MAX_PACKET {
         return Err(wire::Garbled);
     }
+
     if input.len() < 4 + length {
         return Ok(None);
     }

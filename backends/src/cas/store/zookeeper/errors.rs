@@ -1,4 +1,4 @@
-//! The meaning of errors of ZooKeeper and of the network for a lock.
+//! Converts ZooKeeper's error codes and connection failures to [`BackendError`]s.
 
 use pawl_crds::conditions::reasons;
 use pawl_lock::{
@@ -6,7 +6,7 @@ use pawl_lock::{
     backend::{CallOutcome, ErrorCategory},
 };
 
-/// An error code of ZooKeeper (`KeeperException.Code`).
+/// A ZooKeeper error code (`KeeperException.Code`).
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct Code(pub(super) i32);
 
@@ -22,12 +22,13 @@ impl Code {
     const QUOTA_EXCEEDED: Self = Self(-125);
     const THROTTLED: Self = Self(-127);
 
-    /// Whether the nodes are not as they were read, so that reading them again helps.
+    /// Returns whether a node has changed since it was read, so that the caller should read it
+    /// again and retry.
     pub(super) const fn is_conflict(self) -> bool {
         matches!(self, Self::NO_NODE | Self::BAD_VERSION | Self::NODE_EXISTS)
     }
 
-    /// Whether the connection is of no use after it.
+    /// Returns whether the connection is unusable after this error.
     pub(super) const fn ends_connection(self) -> bool {
         matches!(
             self,
@@ -35,11 +36,12 @@ impl Code {
         )
     }
 
-    /// The failure that callers see.
+    /// Converts the code that `server` returned for an operation on `path`.
     pub(super) fn failure(self, server: &str, path: &str) -> BackendError {
-        let new = |category, what: String| BackendError::not_applied(category, what);
+        let not_applied = |category, message: String| BackendError::not_applied(category, message);
+
         match self {
-            Self::NO_AUTH => new(
+            Self::NO_AUTH => not_applied(
                 ErrorCategory::Config,
                 format!(
                     "the ZooKeeper server {server} denies access to {path}: its ACL belongs to a different user, or the \
@@ -47,32 +49,33 @@ impl Code {
                 ),
             )
             .with_reason(reasons::AUTH_FAILED),
-            Self::AUTH_FAILED | Self::INVALID_ACL => new(
+            Self::AUTH_FAILED | Self::INVALID_ACL => not_applied(
                 ErrorCategory::Config,
                 format!("the ZooKeeper server {server} does not accept the login"),
             )
             .with_reason(reasons::AUTH_FAILED),
-            Self::SESSION_EXPIRED | Self::SESSION_MOVED => new(
+            Self::SESSION_EXPIRED | Self::SESSION_MOVED => not_applied(
                 ErrorCategory::Connection,
                 format!("the session at the ZooKeeper server {server} has expired"),
             ),
-            Self::QUOTA_EXCEEDED => new(
+            Self::QUOTA_EXCEEDED => not_applied(
                 ErrorCategory::Full,
                 format!("the ZooKeeper server {server} has a quota that is used up at {path}"),
             ),
-            Self::THROTTLED => new(
+            Self::THROTTLED => not_applied(
                 ErrorCategory::Unavailable,
                 format!("the ZooKeeper server {server} has too many requests"),
             ),
             Self(code) => BackendError::new(
-                ErrorCategory::Protocol, CallOutcome::Unknown,
+                ErrorCategory::Protocol,
+                CallOutcome::Unknown,
                 format!("the ZooKeeper server {server} answered with error {code} at {path}"),
             ),
         }
     }
 }
 
-/// The error of a connection that broke or fell silent before the answer arrived.
+/// Builds the error for a connection that broke or stopped responding before the reply arrived.
 pub(super) fn broken(server: &str) -> BackendError {
     let message = format!("the connection to the ZooKeeper server {server} broke");
     BackendError::new(ErrorCategory::Connection, CallOutcome::Unknown, message)

@@ -1,8 +1,9 @@
-//! A connection, and the state of the scope's own node that was seen on it.
+//! A session: one connection, and the state of the scope's node as it was read on that connection.
 //!
-//! The version of a node starts again when it is deleted and created anew. So each deletion also changes the scope's node, and each
-//! write checks that node in the same transaction. The version of a record consists of both versions, and of the connection, because the
-//! ensemble may have been restored between two connections.
+//! A node's version restarts at 0 when the node is deleted and created again. Every deletion
+//! therefore also modifies the scope's node, and every write checks that node in the same
+//! transaction. A record's version consists of the versions of both nodes and an id of the session,
+//! because the ensemble may have been restored between two connections.
 
 use parking_lot::Mutex;
 use pawl_crds::conditions::reasons;
@@ -27,13 +28,14 @@ use crate::{
         server_clock::{ServerClock, ServerTime},
         store::StoredRecord,
     },
-    connection::{manager, manager::Dialer},
+    connection::manager::{self, Dialer},
 };
 
-/// How many nodes the records of a scope are spread over, because the list of a node's children must fit into one packet.
+/// The number of parent nodes over which a scope's records are spread. The list of a node's
+/// children must fit into one packet.
 pub(super) const SHARDS: u32 = 16;
 
-/// The servers, and the access to them.
+/// Opens sessions on the servers of an ensemble.
 pub(super) struct Ensemble {
     pub(super) config: ZookeeperConfig,
     /// The path of the scope's node.
@@ -41,14 +43,15 @@ pub(super) struct Ensemble {
     pub(super) server_clock: ServerClock,
 }
 
-/// A connection on which the scope's node was read.
+/// A connection on which the scope's node has been read.
 pub(super) struct Session {
     pub(super) connection: Connection,
+    /// A random number that ties record versions to this session. It is not ZooKeeper's session id.
     id: u64,
     root: Mutex<Root>,
 }
 
-/// The scope's node.
+/// The state of the scope's node, which is the parent of the shards and stores the floor.
 #[derive(Clone, Copy, Default)]
 pub(super) struct Root {
     pub(super) version: i32,
@@ -66,89 +69,108 @@ impl Dialer for Ensemble {
         (self.config.files)()
     }
 
-    async fn dial(&self, member: usize, left: &CancellationToken) -> Result<Session, BackendError> {
-        let limit = manager::step(self.members());
+    async fn dial(
+        &self,
+        member: usize,
+        closed: &CancellationToken,
+    ) -> Result<Session, BackendError> {
+        let step_timeout = manager::step(self.members());
         let server = &self.config.servers[member];
-        let silent = |_| dial::failed(server, ErrorCategory::Timeout, "does not answer");
-        // A new session is a write of the ensemble. So this server has all that the process has written before.
-        let connection = timeout(limit, Connection::open(server, &self.config, left)).await;
+        let timed_out = |_| dial::failed(server, ErrorCategory::Timeout, "does not answer");
+
+        // Opening a session is a write to the ensemble, so afterwards this server has caught up
+        // with everything that this process wrote earlier.
+        let connection =
+            timeout(step_timeout, Connection::open(server, &self.config, closed)).await;
         let session = Session {
-            connection: connection.map_err(silent)??,
+            connection: connection.map_err(timed_out)??,
             id: rand::random(),
             root: Mutex::default(),
         };
-        let greeting = async {
+
+        let setup = async {
             self.greet(&session).await?;
             self.measure_clock(&session).await
         };
-        let greeted = timeout(limit, greeting).await.map_err(silent)?;
-        greeted.map_err(|error| error.with_outcome(CallOutcome::NotApplied))?;
+        let result = timeout(step_timeout, setup).await.map_err(timed_out)?;
+        result.map_err(|error| error.with_outcome(CallOutcome::NotApplied))?;
         Ok(session)
     }
 }
 
 impl Ensemble {
-    /// Reads the leader's clock. ZooKeeper shows it only as the time of a write, so this writes a
-    /// shard's node, whose data and version nothing else uses.
+    /// Measures the leader's clock. ZooKeeper exposes it only as the time of a write, so this
+    /// writes to a shard's node, whose data and version are otherwise unused.
     pub(super) async fn measure_clock(&self, session: &Session) -> Result<(), BackendError> {
         let touch = Op::SetData {
             path: format!("{}/0", self.root),
             data: Vec::new(),
             version: -1,
         };
-        let sent = self.server_clock.start_request();
+
+        let sent_at = self.server_clock.start_request();
         let replies = session.connection.call(vec![touch]).await?;
 
-        // If this write is refused, so is that of a record, which reports the error.
+        // If this write is rejected, writes of records are rejected too, and they report the error.
         if let [Ok(Reply::Written(unix_ms))] = replies[..] {
             self.server_clock
-                .observe(sent, ServerTime::from_unix_millis(unix_ms));
+                .observe(sent_at, ServerTime::from_unix_millis(unix_ms));
         }
         Ok(())
     }
 
-    /// Reads the scope's node. Creates it, the nodes above it and its shards if any is missing.
+    /// Reads the scope's node. If the node or any of its shards is missing, first creates the node,
+    /// its ancestors and its shards.
     async fn greet(&self, session: &Session) -> Result<(), BackendError> {
-        let (root, connection) = (&self.root, &session.connection);
-        let read = || Op::GetData(root.clone());
+        let scope_path = &self.root;
+        let connection = &session.connection;
+        let read = || Op::GetData(scope_path.clone());
+
         let mut replies = connection
-            .call(vec![Op::Children(root.clone()), read()])
+            .call(vec![Op::Children(scope_path.clone()), read()])
             .await?;
+
         if !matches!(&replies[0], Ok(Reply::Children(shards)) if shards.len() >= SHARDS as usize) {
-            let above = root
+            let ancestors = scope_path
                 .match_indices('/')
                 .skip(1)
-                .map(|(end, _)| root[..end].to_owned());
-            let shards = (0..SHARDS).map(|shard| format!("{root}/{shard:x}"));
+                .map(|(end, _)| scope_path[..end].to_owned());
+            let shards = (0..SHARDS).map(|shard| format!("{scope_path}/{shard:x}"));
             let create = |path: String| Op::Create {
-                data: if path == *root {
+                data: if path == *scope_path {
                     FloorRecord::at(0).encode()
                 } else {
                     Vec::new()
                 },
-                is_common: path.len() < root.len(),
+                is_common: path.len() < scope_path.len(),
                 path,
             };
-            let creations = above.chain([root.clone()]).chain(shards).map(create);
+            let creations = ancestors
+                .chain([scope_path.clone()])
+                .chain(shards)
+                .map(create);
             replies = connection.call(creations.chain([read()]).collect()).await?;
         }
-        // Access to a node above may be denied where the scope's node exists, so the last answer decides.
-        let read = replies.pop();
+
+        // Creating an ancestor may be denied even though the scope's node exists, so a failed
+        // creation matters only if the read failed too.
+        let read_reply = replies.pop();
         let mut codes = replies.into_iter().filter_map(Result::err);
-        match (&read, codes.find(|code| !code.is_conflict())) {
-            (Some(Err(_)), Some(code)) => Err(code.failure(&connection.server, root)),
-            _ => session.note_root(root, read).map(drop),
+        match (&read_reply, codes.find(|code| !code.is_conflict())) {
+            (Some(Err(_)), Some(code)) => Err(code.failure(&connection.server, scope_path)),
+            _ => session.note_root(scope_path, read_reply).map(drop),
         }
     }
 }
 
 impl Session {
-    /// The scope's node as it was last seen.
+    /// Returns the scope's node as it was last read.
     pub(super) fn root(&self) -> Root {
         *self.root.lock()
     }
 
-    /// Notes the answer to a read of the scope's node.
+    /// Updates the cached state of the scope's node from the reply to a read of it, and returns
+    /// that state.
     pub(super) fn note_root(
         &self,
         path: &str,
@@ -161,29 +183,37 @@ impl Session {
                 message,
             ));
         };
-        let floor = FloorRecord::parse(&data).map_err(|why| {
-            let message = format!("the node {path} cannot be used: {why}; stop the programs that use it, then remove it: zkCli.sh deleteall {path}");
-            BackendError::not_applied(ErrorCategory::Config, message).with_reason(reasons::VERSION_UNSUPPORTED)
+
+        let floor = FloorRecord::parse(&data).map_err(|error| {
+            let message = format!("the node {path} cannot be used: {error}; stop the programs that use it, then remove it: zkCli.sh deleteall {path}");
+            BackendError::not_applied(ErrorCategory::Config, message)
+                .with_reason(reasons::VERSION_UNSUPPORTED)
         })?;
-        let root = Root {
+
+        let scope_node = Root {
             version,
             floor: floor.token,
         };
-        *self.root.lock() = root;
-        Ok(root)
+        *self.root.lock() = scope_node;
+        Ok(scope_node)
     }
 
-    /// The record in the answer to a read. `root` must have been seen before the read.
+    /// Converts the reply to a read into a record. `scope_node` must have been read before the
+    /// record was.
     pub(super) fn stored(
         &self,
-        root: Root,
+        scope_node: Root,
         path: &str,
         reply: Option<Result<Reply, Code>>,
     ) -> Result<Option<StoredRecord>, BackendError> {
         let data = self.data(path, reply)?;
-        Ok(data.map(|(value, node)| StoredRecord::new(value, self.version(root, node))))
+        Ok(data.map(|(value, node_version)| {
+            StoredRecord::new(value, self.version(scope_node, node_version))
+        }))
     }
 
+    /// Returns the data and the version in the reply to a read, or `None` if the node does not
+    /// exist.
     fn data(
         &self,
         path: &str,
@@ -198,15 +228,17 @@ impl Session {
         }
     }
 
-    /// The version of a record whose node has this version.
-    pub(super) fn version(&self, root: Root, node: i32) -> RecordVersion {
-        RecordVersion(format!("{:x}/{}/{node}", self.id, root.version).into())
+    /// Returns the version of a record whose node is at `node_version`.
+    pub(super) fn version(&self, scope_node: Root, node_version: i32) -> RecordVersion {
+        RecordVersion(format!("{:x}/{}/{node_version}", self.id, scope_node.version).into())
     }
 
-    /// The version of the node; `None` if it was read on another connection, or before a deletion.
-    pub(super) fn node_version(&self, root: Root, version: &RecordVersion) -> Option<i32> {
-        let node = version.0.rsplit('/').next()?.parse().ok()?;
-        // After 2^32 writes the version is -1, which would match every version.
-        (node != -1 && self.version(root, node) == *version).then_some(node)
+    /// Extracts the node's version from a record's version. Returns `None` if the record was read
+    /// in another session, or before a deletion in the scope.
+    pub(super) fn node_version(&self, scope_node: Root, version: &RecordVersion) -> Option<i32> {
+        let node_version = version.0.rsplit('/').next()?.parse().ok()?;
+        // After 2^32 writes the version wraps around to -1, which would match any version.
+        (node_version != -1 && self.version(scope_node, node_version) == *version)
+            .then_some(node_version)
     }
 }

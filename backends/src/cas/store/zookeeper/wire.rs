@@ -1,42 +1,44 @@
-//! ZooKeeper's client protocol: requests as bytes, answers as values.
+//! Encodes the requests and decodes the replies of ZooKeeper's client protocol.
 //!
-//! Packets are length-prefixed and big-endian, and follow `zookeeper.jute` of ZooKeeper 3.5. Only the operations that
-//! locks need are here.
+//! Packets are length-prefixed and big-endian, as defined by `zookeeper.jute` in ZooKeeper 3.5.
+//! Only the operations that locks need are implemented.
 //!
-//! The crate `zookeeper-client` does not fit: its connection is a detached task with an unbounded queue, it sends requests
-//! whose callers have left, and it keeps a connection to a server that answers pings but no requests
-//! (`docs/development/decisions/11-own-zookeeper-protocol.md`).
+//! The `zookeeper-client` crate is not suitable: its connection is a detached task with an
+//! unbounded queue, it sends requests that their callers have cancelled, and it stays connected to
+//! a server that responds to pings but not to requests. See
+//! `docs/development/decisions/11-own-zookeeper-protocol.md`.
 
 use bytes::Buf as _;
 
 use super::errors::Code;
 
-/// The most bytes of an answer. The largest one lists the records of one shard.
+/// The maximum size of a reply, in bytes. The largest reply is the list of one shard's records.
 pub(super) const MAX_PACKET: usize = 16 << 20;
 
 /// The xid of a watch notification.
 pub(super) const NOTIFICATION: i32 = -1;
 /// The xid of a ping.
 pub(super) const PING: i32 = -2;
-/// The xid of a login.
+/// The xid of an authentication request.
 pub(super) const AUTH: i32 = -4;
 
-/// Which access a new node allows.
+/// The ACL that new nodes get.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Access {
-    /// Everything to everybody.
+    /// Anyone has all permissions.
     Open,
-    /// Everything to the user that is logged in, nothing to others.
+    /// The authenticated user has all permissions, and other users have none.
     Creator,
 }
 
-/// One operation. A `version` of -1 matches every version.
+/// An operation on a node. A `version` of -1 matches any version.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) enum Op {
     Create {
         path: String,
         data: Vec<u8>,
-        /// Whether every user may read it and create nodes below it.
+        /// Whether other users may read the node and create children under it, even with
+        /// [`NodeAcl::Creator`].
         is_common: bool,
     },
     Delete {
@@ -52,28 +54,29 @@ pub(super) enum Op {
         path: String,
         version: i32,
     },
-    /// Has the next change of a node reported, also its creation.
+    /// Sets a watch for the next change of a node, including its creation. This is ZooKeeper's
+    /// `exists`.
     Watch(String),
     GetData(String),
     Children(String),
-    /// Makes the server that is asked catch up with the leader.
+    /// Makes the connected server catch up with the leader.
     Sync(String),
-    /// All or nothing, of the first four kinds.
+    /// Applies `Create`, `Delete`, `SetData` and `Check` operations atomically.
     Multi(Vec<Op>),
 }
 
-/// The answer to an operation.
+/// The reply to a successful operation.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) enum Reply {
     Done,
-    /// When the leader wrote the node, in milliseconds since 1970.
+    /// The leader's time of the write, in milliseconds since the Unix epoch.
     Written(i64),
-    /// The data of a node, and its version.
+    /// The data and the version of a node.
     Data(Vec<u8>, i32),
     Children(Vec<String>),
 }
 
-/// The bytes are not what the protocol says.
+/// The received bytes do not follow the protocol.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("an answer ends early or has a wrong length")]
 pub(super) struct Garbled;
@@ -93,7 +96,7 @@ impl Op {
         }
     }
 
-    fn write(&self, out: &mut Vec<u8>, access: Access) {
+    fn write(&self, out: &mut Vec<u8>, acl: Access) {
         match self {
             Self::Create {
                 path,
@@ -102,8 +105,8 @@ impl Op {
             } => {
                 text(out, path);
                 buffer(out, data);
-                write_access(out, access, *is_common);
-                // It is persistent.
+                write_access(out, acl, *is_common);
+                // The flags: 0 creates a persistent node.
                 int(out, 0);
             }
             Self::Delete { path, version } | Self::Check { path, version } => {
@@ -121,20 +124,22 @@ impl Op {
             }
             Self::Watch(path) | Self::GetData(path) | Self::Children(path) => {
                 text(out, path);
+                // The flag that sets a watch.
                 out.push(u8::from(matches!(self, Self::Watch(_))));
             }
             Self::Sync(path) => text(out, path),
-            Self::Multi(parts) => {
-                for part in parts {
-                    multi_header(out, part.code(), false);
-                    part.write(out, access);
+            Self::Multi(ops) => {
+                for op in ops {
+                    multi_header(out, op.code(), false);
+                    op.write(out, acl);
                 }
                 multi_header(out, -1, true);
             }
         }
     }
 
-    /// Reads the answer.
+    /// Decodes the body of the reply to this operation. The inner error is the code of a failed
+    /// [`Op::Multi`].
     pub(super) fn read(&self, input: &mut &[u8]) -> Result<Result<Reply, Code>, Garbled> {
         Ok(Ok(match self {
             Self::Delete { .. } | Self::Check { .. } | Self::Watch(_) => Reply::Done,
@@ -151,129 +156,149 @@ impl Op {
                 let names = (0..count).map(|_| take_text(input));
                 Reply::Children(names.collect::<Result<_, _>>()?)
             }
-            Self::Multi(parts) => return read_multi(parts, input),
+            Self::Multi(ops) => return read_multi(ops, input),
         }))
     }
 }
 
-/// Reads the answers to the parts. If one failed, each has a code, and that of the failed one counts.
-fn read_multi(parts: &[Op], input: &mut &[u8]) -> Result<Result<Reply, Code>, Garbled> {
-    /// The code of a part that was not tried because an earlier one failed.
+/// Decodes the reply to an [`Op::Multi`]. If one operation failed, every operation has an error
+/// code, and the code of the one that failed is returned.
+fn read_multi(ops: &[Op], input: &mut &[u8]) -> Result<Result<Reply, Code>, Garbled> {
+    /// The code of an operation that was skipped because an earlier one failed.
     const NOT_TRIED: i32 = -2;
-    let (mut replies, mut failed) = (Vec::with_capacity(parts.len()), None);
-    for part in parts {
-        let code = take_int(input)?;
+
+    let mut replies = Vec::with_capacity(ops.len());
+    let mut first_error = None;
+    for op in ops {
+        let opcode = take_int(input)?;
+        // Skip the rest of the header: the `done` flag and a copy of the error code.
         take(input, 5)?;
-        if code == -1 {
+
+        if opcode == -1 {
             let error = take_int(input)?;
             if error != 0 && error != NOT_TRIED {
-                failed = failed.or(Some(Code(error)));
+                first_error = first_error.or(Some(Code(error)));
             }
-        } else if let Ok(reply) = part.read(input)? {
+        } else if let Ok(reply) = op.read(input)? {
             replies.push(reply);
         }
     }
-    Ok(match failed {
+
+    Ok(match first_error {
         Some(code) => Err(code),
-        None if replies.len() == parts.len() => Ok(Reply::Done),
+        None if replies.len() == ops.len() => Ok(Reply::Done),
         None => return Err(Garbled),
     })
 }
 
-/// A request, with its length.
-pub(super) fn request(out: &mut Vec<u8>, xid: i32, op: &Op, access: Access) {
+/// Appends the packet for one operation.
+pub(super) fn request(out: &mut Vec<u8>, xid: i32, op: &Op, acl: Access) {
     packet(out, |out| {
         int(out, xid);
         int(out, op.code());
-        op.write(out, access);
+        op.write(out, acl);
     });
 }
 
-/// A request that keeps the session alive.
+/// Appends a ping, which keeps the session alive.
 pub(super) fn ping(out: &mut Vec<u8>) {
+    const PING_OPCODE: i32 = 11;
+
     packet(out, |out| {
         int(out, PING);
-        int(out, 11);
+        int(out, PING_OPCODE);
     });
 }
 
-/// A login by name and password.
+/// Appends an authentication request for the `digest` scheme.
 pub(super) fn login(out: &mut Vec<u8>, username: &str, password: &str) {
+    const AUTH_OPCODE: i32 = 100;
+
     packet(out, |out| {
         int(out, AUTH);
-        int(out, 100);
+        int(out, AUTH_OPCODE);
+        // The auth type, which is always 0.
         int(out, 0);
         text(out, "digest");
         buffer(out, format!("{username}:{password}").as_bytes());
     });
 }
 
-/// A request for a new session with this timeout in milliseconds.
-pub(super) fn connect(out: &mut Vec<u8>, timeout: i32) {
+/// Appends the request for a new session.
+pub(super) fn connect(out: &mut Vec<u8>, timeout_ms: i32) {
     packet(out, |out| {
-        // The version of the protocol, and the last transaction that was seen.
+        // The protocol version, and the last zxid that the client has seen.
         out.extend([0; 12]);
-        int(out, timeout);
-        // No id and no password of an earlier session.
+        int(out, timeout_ms);
+        // An empty session id and password, because no earlier session is resumed.
         out.extend([0; 8]);
         buffer(out, &[0; 16]);
+        // Do not accept a read-only server.
         out.push(0);
     });
 }
 
-/// The timeout that the server gave the session, in milliseconds.
+/// Decodes the reply to a connect request, and returns the negotiated session timeout in
+/// milliseconds.
 pub(super) fn read_session(mut input: &[u8]) -> Result<u64, Garbled> {
+    // Skip the protocol version.
     take_int(&mut input)?;
     let timeout = u64::try_from(take_int(&mut input)?);
     timeout.ok().filter(|timeout| *timeout > 0).ok_or(Garbled)
 }
 
-/// The head of an answer: xid and error code.
+/// Decodes the header of a reply, and returns its xid and error code.
 pub(super) fn read_head(input: &mut &[u8]) -> Result<(i32, Code), Garbled> {
     let xid = take_int(input)?;
+    // Skip the zxid.
     take(input, 8)?;
     Ok((xid, Code(take_int(input)?)))
 }
 
-/// The path of the node that a watch reports.
+/// Decodes a watch notification, and returns the path of the node that changed.
 pub(super) fn read_notification(input: &mut &[u8]) -> Result<String, Garbled> {
+    // Skip the event type and the connection state.
     take(input, 8)?;
     take_text(input)
 }
 
-fn packet(out: &mut Vec<u8>, body: impl FnOnce(&mut Vec<u8>)) {
+/// Appends whatever `write_body` writes, prefixed with its length.
+fn packet(out: &mut Vec<u8>, write_body: impl FnOnce(&mut Vec<u8>)) {
     let start = out.len();
     int(out, 0);
-    body(out);
+    write_body(out);
+
     let length = length(out.len() - start - 4);
     out[start..start + 4].copy_from_slice(&length.to_be_bytes());
 }
 
 fn length(length: usize) -> i32 {
-    // All requests are much smaller than 2 GiB.
+    // Every request is far smaller than 2 GiB.
     i32::try_from(length).unwrap_or(i32::MAX)
 }
 
-fn write_access(out: &mut Vec<u8>, access: Access, is_common: bool) {
+fn write_access(out: &mut Vec<u8>, acl: Access, is_shared: bool) {
     const ALL: i32 = 31;
     const READ_AND_CREATE: i32 = 5;
-    let anyone = |rights| (rights, "world", "anyone");
+
+    let anyone = |permissions| (permissions, "world", "anyone");
     let creator = (ALL, "auth", "");
-    let entries: &[_] = match (access, is_common) {
+    let entries: &[_] = match (acl, is_shared) {
         (Access::Open, _) => &[anyone(ALL)],
         (Access::Creator, true) => &[creator, anyone(READ_AND_CREATE)],
         (Access::Creator, _) => &[creator],
     };
+
     int(out, length(entries.len()));
-    for (rights, scheme, id) in entries {
-        int(out, *rights);
+    for (permissions, scheme, id) in entries {
+        int(out, *permissions);
         text(out, scheme);
         text(out, id);
     }
 }
 
-fn multi_header(out: &mut Vec<u8>, code: i32, is_done: bool) {
-    int(out, code);
+fn multi_header(out: &mut Vec<u8>, opcode: i32, is_done: bool) {
+    int(out, opcode);
     out.push(u8::from(is_done));
     int(out, -1);
 }
@@ -287,8 +312,8 @@ fn buffer(out: &mut Vec<u8>, bytes: &[u8]) {
     out.extend_from_slice(bytes);
 }
 
-fn text(out: &mut Vec<u8>, text: &str) {
-    buffer(out, text.as_bytes());
+fn text(out: &mut Vec<u8>, value: &str) {
+    buffer(out, value.as_bytes());
 }
 
 fn take<'a>(input: &mut &'a [u8], count: usize) -> Result<&'a [u8], Garbled> {
@@ -302,7 +327,8 @@ fn take_int(input: &mut &[u8]) -> Result<i32, Garbled> {
     Ok(i32::from_be_bytes(bytes))
 }
 
-/// A length of -1 means that there is none, which is read as empty.
+/// Decodes a length-prefixed buffer. A length of -1 means null, which is returned as an empty
+/// slice.
 fn take_buffer<'a>(input: &mut &'a [u8]) -> Result<&'a [u8], Garbled> {
     match take_int(input)? {
         -1 => Ok(&[]),
@@ -323,7 +349,7 @@ struct Stat {
 
 fn take_stat(input: &mut &[u8]) -> Result<Stat, Garbled> {
     let mut fields = take(input, 68)?;
-    // czxid, mzxid and ctime come first.
+    // Skip czxid, mzxid and ctime.
     fields.advance(24);
     Ok(Stat {
         mtime_ms: fields.get_i64(),

@@ -1,4 +1,4 @@
-//! The messages between a process and the simulated store.
+//! The simulated network between a process and the store.
 
 use pawl_lock::{BackendError, backend::BackendProfile};
 use serde_json::Value;
@@ -7,13 +7,15 @@ use tokio::sync::oneshot;
 use super::*;
 use crate::cas::store::{ConditionalWrite, RecordPage, Store, Watcher};
 
-/// The connection of a process to the store.
+/// A process's [`Store`], which reaches the world's records over the faulty network.
 pub(crate) struct Wire {
     pub(in crate::cas::tests) world: Arc<World>,
     pub(in crate::cas::tests) process: Arc<Process>,
 }
 
 impl Wire {
+    /// Sends a write, or a deletion if `value` is `None`. The request may be lost or duplicated,
+    /// and the response may be lost. Never returns if no response arrives.
     async fn send(
         &self,
         name: &RecordName,
@@ -22,6 +24,7 @@ impl Wire {
         floor: u64,
     ) -> WriteResult {
         self.process.thaw().await;
+
         let world = &self.world;
         let (answer, answered) = oneshot::channel();
         let mut answer = Some(answer);
@@ -30,14 +33,18 @@ impl Wire {
             if (world.is_faulty() && chance(2)) || self.process.is_cut() {
                 continue;
             }
-            let (world, name) = (Arc::clone(world), name.clone());
-            let (value, version) = (value.clone(), version.cloned());
+
+            let world = Arc::clone(world);
+            let name = name.clone();
+            let value = value.clone();
+            let version = version.cloned();
             let after = if copy == 0 {
                 world.delay()
             } else {
                 millis(between(0, LATEST))
             };
             let answer = answer.take();
+
             let mut messages = self.world.messages.lock();
             while messages.try_join_next().is_some() {}
             messages.spawn(async move {
@@ -50,6 +57,7 @@ impl Wire {
             });
         }
         drop(answer);
+
         let Ok(written) = answered.await else {
             return std::future::pending().await;
         };
@@ -71,6 +79,7 @@ impl Store for Wire {
 
     async fn read(&self, name: &RecordName) -> Result<Option<StoredRecord>, BackendError> {
         self.process.thaw().await;
+
         let world = &self.world;
         sleep(world.delay()).await;
         let mut stored = world.get(name);
@@ -79,6 +88,7 @@ impl Store for Wire {
             std::future::pending::<()>().await;
         }
         self.process.thaw().await;
+
         if let Some(stored) = &mut stored {
             match world.flaw {
                 Flaw::CountsFromBefore => stored.age = millis(400),
@@ -99,7 +109,7 @@ impl Store for Wire {
 
     async fn write(&self, put: ConditionalWrite<'_>) -> Result<WriteResult, BackendError> {
         let mut value = put.value;
-        // The first process has the newer version.
+        // Process 0 runs the newer version, which adds a field to lock records.
         if self.process.number == 0 && put.lock.is_some() && !value.ends_with(NEWER) {
             value.pop();
             value.extend(NEWER);
@@ -108,6 +118,7 @@ impl Store for Wire {
         {
             value = [known, b"}"].concat();
         }
+
         Ok(self
             .send(put.name, Some(value), put.version, put.floor)
             .await)
@@ -130,9 +141,11 @@ impl Store for Wire {
             if self.process.is_cut() || (self.world.is_faulty() && chance(lost)) {
                 continue;
             }
+
             sleep(Duration::from_micros(between(200, 2_000))).await;
             self.process.thaw().await;
-            // A member that lags behind reports an old state.
+
+            // Sometimes report a stale value, as a lagging cluster member would.
             let stored = self.world.get(&name);
             let old = earlier.insert(name.clone(), stored.clone());
             let old = old.filter(|_| self.world.is_faulty() && chance(5));
@@ -141,7 +154,8 @@ impl Store for Wire {
     }
 
     fn unused_after(&self) -> Duration {
-        // Worlds with a pace count writes, which so many sweeps would add to.
+        // The worlds that set a write interval count their writes, which frequent sweeps would
+        // distort.
         if self.pace().is_zero() {
             millis(600)
         } else {
@@ -170,6 +184,7 @@ impl Store for Wire {
             let mut state = self.world.state.lock();
             state.floor = state.floor.max(floor);
         }
+
         let floor = self.world.state.lock().floor;
         for (name, version) in records {
             self.send(&name, None, Some(&version), floor).await;
