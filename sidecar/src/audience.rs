@@ -1,18 +1,19 @@
-//! The users that may read the token and connect to the socket, which the sidecar makes for the application.
+//! Permissions of the token file and the Unix socket that the sidecar creates for the application.
 
-/// The users that may use them, beside the sidecar's own.
+/// Which users, besides the sidecar's own, may read the token file and connect to the socket.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub enum Audience {
-    /// The group, which containers share by `fsGroup`.
+    /// The members of the files' group, which containers share through `fsGroup`.
     #[default]
     Group,
-    /// Every user that sees the file. This is right on a volume that only the pod has, where the application runs under
-    /// a user that the sidecar cannot know: the volume is the boundary then.
+    /// Every user that can reach the files. Use this on a volume that only the pod mounts, when the
+    /// application runs as a user that the sidecar cannot know. The volume is then the security
+    /// boundary.
     Everyone,
 }
 
 impl Audience {
-    /// Mode of the token's file. Only the sidecar writes it.
+    /// Returns the mode of the token file. Only the sidecar may write to it.
     pub const fn token_mode(self) -> u32 {
         match self {
             Self::Group => 0o640,
@@ -20,7 +21,7 @@ impl Audience {
         }
     }
 
-    /// Mode of the socket. Connecting needs the right to write.
+    /// Returns the mode of the socket. Connecting requires write permission.
     pub const fn socket_mode(self) -> u32 {
         match self {
             Self::Group => 0o660,

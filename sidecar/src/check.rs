@@ -1,6 +1,6 @@
-//! `--check DIR`: prints which policies can be served, and the problems of the others.
+//! `--check DIR`: reports which policies can be served, and what is wrong with the others.
 //!
-//! It gives the files to an engine as the running sidecar does, so that both have the same verdict.
+//! It loads the files into an engine just as a running sidecar does, so both reach the same result.
 
 use std::{
     fmt::Write as _,
@@ -26,15 +26,16 @@ use crate::{
     policy::{Backends, Directory, Reloader},
 };
 
-/// The time that all backends together have to answer. Each call to a backend times out before that.
+/// How long to wait for all backends to respond. It is longer than the timeout of any single
+/// backend call.
 const TIMEOUT: Duration = Duration::from_secs(20);
-/// The time between two looks at the status.
+/// How often to poll the status while waiting for the backends.
 const INTERVAL: Duration = Duration::from_millis(20);
 
-/// Checks the policies of `config` and prints a line for each file. The exit code is 0 if every file can be served, and, with
-/// [`Reach::Backends`], every backend grants locks.
+/// Checks the policies in `config` and prints a line for each file. The exit code is 0 if every
+/// file can be served and, with [`CheckScope::Backends`], every backend grants locks.
 ///
-/// Runs in a [`tokio::runtime::LocalRuntime`] or a [`tokio::task::LocalSet`].
+/// Must run in a [`tokio::runtime::LocalRuntime`] or a [`tokio::task::LocalSet`].
 pub async fn run(config: Config, reach: Reach) -> ExitCode {
     let directory = Directory::new(&config.policies);
     let result = match directory.read() {
@@ -45,16 +46,18 @@ pub async fn run(config: Config, reach: Reach) -> ExitCode {
         Ok(status) => describe(&status, reach),
         Err(problem) => (problem + "\n", false),
     };
-    // If standard output is closed, the exit code still has the verdict.
+
+    // If stdout is closed, the exit code still reports the result.
     let _ = io::stdout().write_all(text.as_bytes());
     ExitCode::from(u8::from(!is_good))
 }
 
-/// The `/status` of a sidecar with these policies.
+/// Loads the policies into an engine, and returns the document that `/status` would serve.
 async fn look(config: Config, directory: Directory, reach: Reach) -> Result<Value, String> {
     let clock = Clock::system();
     let metrics = Metrics::register(&Registry::new()).map_err(|error| error.to_string())?;
-    // Secrets are read at the first connection, which a check of files never makes.
+    // Secrets are not read until the first connection. A check of only the files never connects, so
+    // any directory will do as a placeholder.
     let secrets = config
         .secrets
         .or_else(|| (reach == Reach::Files).then(|| config.policies.clone()));
@@ -66,88 +69,105 @@ async fn look(config: Config, directory: Directory, reach: Reach) -> Result<Valu
         metrics: metrics.clone(),
         readiness: Readiness::new(),
     });
+
     Reloader::new(directory, engine.clone(), metrics).reload();
     let board = engine.status();
     if reach == Reach::Files {
         return Ok(board.status());
     }
+
+    // Run the engine until every backend has reported its health, then drain it.
     let drain = Drain::new();
-    let answered = async {
-        let answered = async {
+    let wait_for_status = async {
+        let all_checked = async {
             while !is_known(&board.status()) {
                 tokio::time::sleep(INTERVAL).await;
             }
         };
-        // A backend that has not answered by then is shown as `Unknown`.
-        let _ = tokio::time::timeout(TIMEOUT, answered).await;
+        // A backend that has not responded by then is reported as `Unknown`.
+        let _ = tokio::time::timeout(TIMEOUT, all_checked).await;
         let status = board.status();
         drain.start();
         status
     };
+
     let (ended, status) = join(
         engine.run(drain.signal(), ShutdownOptions::default()),
-        answered,
+        wait_for_status,
     )
     .await;
     ended.map_err(|error| error.to_string())?;
     Ok(status)
 }
 
+/// Returns whether the health of every policy's backend is known.
 fn is_known(status: &Value) -> bool {
     rows(status, "policies").all(|policy| ready(policy)["status"] != "Unknown")
 }
 
+/// Iterates over the array in the member `list`. A missing member counts as empty.
 fn rows<'a>(status: &'a Value, list: &str) -> impl Iterator<Item = &'a Value> {
     status[list].as_array().into_iter().flatten()
 }
 
-/// The condition `BackendReady` of a policy.
+/// Returns a policy's `BackendReady` condition, or null if it has none.
 fn ready(policy: &Value) -> &Value {
     rows(policy, "conditions")
         .find(|condition| condition["type"] == BACKEND_READY)
         .unwrap_or(&Value::Null)
 }
 
-/// A line for each file, and whether all files passed.
+/// Returns a report with a line for each file, and whether all files passed.
 fn describe(status: &Value, reach: Reach) -> (String, bool) {
     let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
     let mut lines = Vec::new();
     let mut is_good = true;
+
     for fault in rows(status, "faults") {
-        let (file, reason) = (text(&fault["file"]), text(&fault["reason"]));
+        let file = text(&fault["file"]);
+        let reason = text(&fault["reason"]);
         lines.push(format!(
             "{file}: refused ({reason}): {}",
             text(&fault["message"])
         ));
         is_good = false;
     }
+
     for policy in rows(status, "policies").filter(|policy| policy["state"] != "Refused") {
-        let (file, name) = (text(&policy["file"]), text(&policy["name"]));
+        let file = text(&policy["file"]);
+        let name = text(&policy["name"]);
         let backend = text(&policy["backend"]);
         let mut line = format!("{file}: the policy {name} is valid; its backend is {backend}");
+
         if reach == Reach::Backends {
             let ready = ready(policy);
             let is_ready = ready["status"] == "True";
             is_good &= is_ready;
+
             let verdict = if is_ready {
                 "grants locks"
             } else {
                 "grants no locks"
             };
-            let (reason, message) = (text(&ready["reason"]), text(&ready["message"]));
-            // Writing to a String does not fail.
+            let reason = text(&ready["reason"]);
+            let message = text(&ready["message"]);
+            // Writing to a String cannot fail.
             let _ = write!(line, ", which {verdict} ({reason}): {message}");
+
             for finding in rows(policy, "findings").filter(|finding| finding["isFatal"] == false) {
-                let (reason, message) = (text(&finding["reason"]), text(&finding["message"]));
+                let reason = text(&finding["reason"]);
+                let message = text(&finding["message"]);
                 let _ = write!(line, "\n{file}: warning ({reason}): {message}");
             }
         }
         lines.push(line);
     }
+
     if lines.is_empty() {
         lines.push("there is no policy: files end in .yaml, .yml or .json".to_owned());
         is_good = false;
     }
+
     lines.sort();
     (lines.join("\n") + "\n", is_good)
 }

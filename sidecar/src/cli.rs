@@ -1,6 +1,9 @@
-//! The command line: it is parsed and checked before anything is opened.
+//! Command-line arguments, which are parsed and validated before anything is opened.
 
-#![allow(rustdoc::invalid_html_tags, reason = "the comments are the help texts")]
+#![allow(
+    rustdoc::invalid_html_tags,
+    reason = "the doc comments are the help text"
+)]
 
 use std::{ffi::OsString, net::SocketAddr, path::PathBuf, process::ExitCode, time::Duration};
 
@@ -54,16 +57,16 @@ Exit codes:
   64  bad configuration
   70  the event loop stood still for 30 s; nothing was released";
 
-/// Distributed locks for the application beside it: one HTTP call takes a lock, the sidecar keeps it renewed and
-/// reports its loss.
+/// Distributed locks for the application next to it: one HTTP call acquires a lock, and the sidecar
+/// keeps renewing it and reports if it is lost.
 #[expect(
     clippy::doc_markdown,
-    reason = "it is shown as help, where backticks would be noise"
+    reason = "the doc comments are help text, where backticks would be noise"
 )]
 #[derive(Parser, Debug)]
 #[command(name = PROGRAM, version, after_help = EXAMPLES, max_term_width = 110)]
 pub struct Args {
-    /// Directory of policies, one LockPolicy (YAML or JSON) a file; watched for changes
+    /// Directory of policies, with one LockPolicy (YAML or JSON) per file; watched for changes
     #[arg(
         long,
         env = "PAWL_POLICIES",
@@ -72,7 +75,8 @@ pub struct Args {
         help_heading = "Policies"
     )]
     policies: Option<PathBuf>,
-    /// Directory of secrets: DIR/<policy>/{username,password,ca.crt,tls.crt,tls.key}; re-read when they change
+    /// Directory of secrets: DIR/<policy>/{username,password,ca.crt,tls.crt,tls.key}; re-read when
+    /// they change
     #[arg(
         long,
         env = "PAWL_SECRETS",
@@ -80,7 +84,8 @@ pub struct Args {
         help_heading = "Policies"
     )]
     secrets: Option<PathBuf>,
-    /// Name of this sidecar: the owner of leases whose caller names none [default: POD_NAME, HOSTNAME or the host name]
+    /// Name of this sidecar, used as the owner of a lease if the caller specifies none [default:
+    /// POD_NAME, HOSTNAME or the host name]
     #[arg(
         long,
         env = "PAWL_IDENTITY",
@@ -88,7 +93,8 @@ pub struct Args {
         help_heading = "Policies"
     )]
     identity: Option<String>,
-    /// Check the policies in this directory, print the problems of each file, and exit; nothing is served
+    /// Validate the policies in this directory, print the problems of each file, and exit without
+    /// serving
     #[arg(
         long,
         env = "PAWL_CHECK",
@@ -96,7 +102,8 @@ pub struct Args {
         help_heading = "Policies"
     )]
     check: Option<PathBuf>,
-    /// With --check: also connect to the backends, as a sidecar does at its start, and print whether they grant locks
+    /// With --check: also connect to the backends, as a sidecar does at startup, and print whether
+    /// they grant locks
     #[arg(
         long,
         env = "PAWL_CONNECT",
@@ -105,8 +112,8 @@ pub struct Args {
     )]
     connect: bool,
 
-    /// Address of the lock API; only a loopback address. With 127.0.0.1 it also listens on [::1], if the machine has
-    /// IPv6
+    /// Address of the lock API, which must be a loopback address. With 127.0.0.1 it also listens on
+    /// [::1] if the machine has IPv6
     #[arg(
         long,
         env = "PAWL_LISTEN",
@@ -115,7 +122,7 @@ pub struct Args {
         help_heading = "Lock API"
     )]
     listen: String,
-    /// Unix socket of the lock API, beside the address
+    /// Unix socket on which to serve the lock API, in addition to --listen
     #[arg(
         long,
         env = "PAWL_SOCKET",
@@ -123,8 +130,8 @@ pub struct Args {
         help_heading = "Lock API"
     )]
     socket: Option<PathBuf>,
-    /// File with the pod's bearer token, which policies with `sidecar.auth: Token` require; created if it does not
-    /// exist
+    /// File with the pod's bearer token, which policies with `sidecar.auth: Token` require; created
+    /// if it does not exist
     #[arg(
         long,
         env = "PAWL_TOKEN_FILE",
@@ -132,11 +139,13 @@ pub struct Args {
         help_heading = "Lock API"
     )]
     token_file: Option<PathBuf>,
-    /// Let every user read the token file and use the socket, not only their group. For volumes that only the pod
-    /// mounts: every user that sees the files can lock
+    /// Let all users read the token file and use the socket, not only the files' group. Use this
+    /// only on volumes that are private to the pod: any user that can reach the files can acquire
+    /// locks
     #[arg(long, env = "PAWL_SHARED_FILES", help_heading = "Lock API")]
     shared_files: bool,
-    /// Copy the program `pawl`, which is beside this one, to this file before serving; an existing file is kept
+    /// Copy the `pawl` binary from this program's directory to this path before serving; an
+    /// existing file is kept
     #[arg(
         long,
         env = "PAWL_COPY_CLI",
@@ -154,8 +163,8 @@ pub struct Args {
         help_heading = "Operation"
     )]
     admin: String,
-    /// How long leases live on after SIGTERM; then they are lost as `draining`. At most 1h; at least 3s with
-    /// --on-term release
+    /// How long leases stay valid after SIGTERM before they are lost as `draining`. At most 1h; at
+    /// least 3s with --on-term release
     #[arg(
         long,
         env = "PAWL_DRAIN_TIMEOUT",
@@ -164,10 +173,11 @@ pub struct Args {
         help_heading = "Operation"
     )]
     drain_timeout: String,
-    /// Fate of the leases that are left after --drain-timeout. lapse: their applications may live on, so each key stays
-    /// locked until the expiry that its owner received; a lease on an event stream gets `lost` and is released. release:
-    /// their applications have probably ended, so leases of policies for Efficiency are released, unless their owners
-    /// are still connected or their processes run; the others lapse
+    /// What happens to the leases that remain after --drain-timeout. lapse: assume that their
+    /// applications may still be running, so each key stays locked until the expiry reported to its
+    /// owner; a lease on an event stream gets `lost` and is released. release: assume that their
+    /// applications have exited, so leases of Efficiency policies are released, unless the owner is
+    /// still connected or its process is still running; all other leases lapse
     #[arg(
         long,
         env = "PAWL_ON_TERM",
@@ -180,7 +190,7 @@ pub struct Args {
     #[command(flatten)]
     log: LogArgs,
 
-    /// Most keys that are held or waited for at a time, over all policies
+    /// Maximum number of keys that are held or waited for at a time, across all policies
     #[arg(
         long,
         env = "PAWL_MAX_KEYS",
@@ -189,7 +199,7 @@ pub struct Args {
         help_heading = "Limits"
     )]
     max_keys: String,
-    /// Most leases at a time, over all policies
+    /// Maximum number of leases at a time, across all policies
     #[arg(
         long,
         env = "PAWL_MAX_LEASES",
@@ -198,7 +208,7 @@ pub struct Args {
         help_heading = "Limits"
     )]
     max_leases: String,
-    /// Most callers that wait at a time, over all policies
+    /// Maximum number of waiting callers at a time, across all policies
     #[arg(
         long,
         env = "PAWL_MAX_WAITERS",
@@ -209,47 +219,47 @@ pub struct Args {
     max_waiters: String,
 }
 
-/// The extent of `--check`.
+/// What `--check` verifies.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Reach {
-    /// The files only.
+    /// Only that the policy files are valid.
     Files,
-    /// The files and the backends.
+    /// That the policy files are valid and that their backends grant locks.
     Backends,
 }
 
-/// The checked configuration of the program.
+/// The sidecar's validated configuration.
 #[derive(Clone, Debug)]
 pub struct Config {
-    /// Check the policies and end, instead of serving them.
+    /// If set, check the policies and exit instead of serving them.
     pub check: Option<Reach>,
-    /// Directory of policies.
+    /// The directory that contains the policy files.
     pub policies: PathBuf,
-    /// Directory of secrets.
+    /// The directory that contains a subdirectory of secrets for each policy.
     pub secrets: Option<PathBuf>,
-    /// The sidecar's name.
+    /// The sidecar's name, which is the default owner of its leases.
     pub identity: Owner,
-    /// Address of the lock API: a loopback address.
+    /// The TCP address of the lock API. It is always a loopback address.
     pub listen: SocketAddr,
-    /// Its Unix socket.
+    /// The path of the lock API's Unix socket.
     pub socket: Option<PathBuf>,
-    /// The file of the bearer token.
+    /// The file that contains the bearer token.
     pub token_file: Option<PathBuf>,
-    /// The users that may use the socket and the token.
+    /// Which users may use the socket and read the token file.
     pub audience: Audience,
-    /// The file that the program `pawl` is copied to.
+    /// The path to which the `pawl` binary is copied at startup.
     pub copy_cli: Option<PathBuf>,
-    /// Address of the admin server.
+    /// The address of the admin server.
     pub admin: SocketAddr,
-    /// How long leases live on after SIGTERM.
+    /// How long leases stay valid after SIGTERM.
     pub drain_timeout: Duration,
-    /// The fate of the leases that are left then.
+    /// What happens to the leases that remain after `drain_timeout`.
     pub on_term: OnTerm,
     /// The format of log lines.
     pub log_format: LogFormat,
-    /// The filter of log lines.
+    /// The filter that selects which events are logged.
     pub log_filter: LogFilter,
-    /// The sidecar's own bounds.
+    /// The limits that apply across all policies.
     pub limits: Limits,
 }
 
@@ -261,15 +271,15 @@ const LISTEN: Setting = Setting::new("--listen", "PAWL_LISTEN");
 pub(crate) const ADMIN: Setting = Setting::new("--admin", "PAWL_ADMIN");
 const DRAIN_TIMEOUT: Setting = Setting::new("--drain-timeout", "PAWL_DRAIN_TIMEOUT");
 
-/// The longest time that leases may live on while the sidecar drains.
+/// The maximum value of `--drain-timeout`.
 const MAX_DRAIN: Duration = Duration::from_hours(1);
 
 impl Config {
     /// Parses the command line and the environment.
     ///
     /// # Errors
-    /// The exit code, after help or an explanation was printed: 0 for `--help` and `--version`, 64 for a configuration
-    /// that cannot be used.
+    /// Returns the exit code after printing the help or an error message: 0 for `--help` and
+    /// `--version`, or 64 for an invalid configuration.
     pub fn from_args(args: impl IntoIterator<Item = OsString>) -> Result<Self, ExitCode> {
         let args: Args = cli::parse(args)?;
         Self::try_from(args).map_err(|error| error.report(PROGRAM))
@@ -299,15 +309,17 @@ impl TryFrom<Args> for Config {
             max_leases,
             max_waiters,
         } = args;
+
         let (log_format, log_filter) = log.check()?;
         let most =
             |flag, env, text: &str| number(Setting::new(flag, env), text, 1..=1_000_000_usize);
         let (setting, policies, check) = match check {
             Some(dir) if connect => (CHECK, dir, Some(Reach::Backends)),
             Some(dir) => (CHECK, dir, Some(Reach::Files)),
-            // clap requires it if there is no --check.
+            // clap requires --policies unless --check is given.
             None => (POLICIES, policies.unwrap_or_default(), None),
         };
+
         Ok(Self {
             check,
             policies: directory(setting, policies)?,
@@ -336,7 +348,8 @@ impl TryFrom<Args> for Config {
     }
 }
 
-/// Checks a directory. It may not exist yet, because a mount can create it later, but it must not be a file.
+/// Validates a directory path. It must not be a file, but it need not exist yet, because a mount
+/// can create it later.
 fn directory(setting: Setting, path: PathBuf) -> Result<PathBuf, ConfigError> {
     if path.as_os_str().is_empty() || path.is_file() {
         let problem = format!("`{}` is not a directory", path.display());
@@ -353,13 +366,14 @@ fn owner(name: Option<&str>) -> Result<Owner, ConfigError> {
     })
 }
 
-/// Checks the address of the lock API. It must be a loopback address, because the API serves every client that reaches
-/// it.
+/// Parses the address of the lock API. It must be a loopback address, because the API serves any
+/// client that can reach it.
 fn loopback(text: &str) -> Result<SocketAddr, ConfigError> {
     let listen = address(LISTEN, text)?;
     if listen.ip().is_loopback() {
         return Ok(listen);
     }
+
     let problem = format!("{} can be reached from other machines", listen.ip());
     let remedy =
         "give a loopback address such as 127.0.0.1:4600; for other containers share --socket";
@@ -374,12 +388,14 @@ fn drain(text: &str) -> Result<Duration, ConfigError> {
             "give a duration from 0s to 1h, such as 10s",
         )
     };
+
     let timeout: ApiDuration = text
         .parse()
         .map_err(|error: pawl_lock::duration::InvalidDuration| wrong(error.to_string()))?;
     if timeout.as_std() > MAX_DRAIN {
         return Err(wrong(format!("{timeout} is too long")));
     }
+
     Ok(timeout.as_std())
 }
 

@@ -1,4 +1,5 @@
-//! Copies the program `pawl` from the sidecar's image to a volume that the pod's other containers mount.
+//! Copies the `pawl` binary from the sidecar's image to a volume that the pod's other containers
+//! mount.
 
 use std::{
     env, fs, io,
@@ -6,7 +7,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-/// The program cannot be copied.
+/// The `pawl` binary could not be copied.
 #[derive(Debug, thiserror::Error)]
 #[error(
     "cannot copy {} to {}: {source}; pawl.dev/cli (--copy-cli) needs a sidecar image that has this program, and a \
@@ -20,20 +21,24 @@ pub struct CopyError {
     source: io::Error,
 }
 
-/// Copies the `pawl` beside this program to the file `to`.
+/// Copies the `pawl` binary from the current executable's directory to the file `to`.
 pub(crate) fn run(to: &Path) -> Result<(), CopyError> {
-    // Without /proc this yields the place in the image.
+    // Without /proc, fall back to /pawl, which is the binary's path in the image.
     let own = env::current_exe().unwrap_or_else(|_| "/".into());
-    let (from, to) = (own.with_file_name("pawl"), to.to_owned());
+    let from = own.with_file_name("pawl");
+    let to = to.to_owned();
+
     copy(&from, &to).map_err(|source| CopyError { from, to, source })
 }
 
 fn copy(from: &Path, to: &Path) -> io::Result<()> {
-    // After a restart of the sidecar, containers have mounted this inode and may be executing it.
+    // Keep an existing file. After a restart of the sidecar, other containers have already mounted
+    // its inode and may be executing it.
     if to.is_file() {
         return Ok(());
     }
-    // The rename makes sure that an existing file is complete.
+
+    // Copy to a temporary name and rename, so that a file at `to` is always complete.
     let beside = to.with_added_extension("new");
     fs::copy(from, &beside)?;
     fs::set_permissions(&beside, fs::Permissions::from_mode(0o755))?;
@@ -49,9 +54,11 @@ mod tests {
     #[test]
     fn the_copy_is_complete_executable_by_every_user_and_never_replaced() {
         let dir = tempfile::tempdir().unwrap();
-        let (from, to) = (dir.path().join("image"), dir.path().join("pawl"));
+        let from = dir.path().join("image");
+        let to = dir.path().join("pawl");
         fs::write(&from, "first").unwrap();
         fs::write(dir.path().join("pawl.new"), "an interrupted copy").unwrap();
+
         copy(&from, &to).unwrap();
         let first = fs::metadata(&to).unwrap();
         assert_eq!(first.mode() & 0o777, 0o755);
@@ -65,7 +72,8 @@ mod tests {
     #[test]
     fn a_missing_program_and_a_directory_in_its_place_are_errors() {
         let dir = tempfile::tempdir().unwrap();
-        let (from, to) = (dir.path().join("image"), dir.path().join("pawl"));
+        let from = dir.path().join("image");
+        let to = dir.path().join("pawl");
         assert!(copy(&from, &to).is_err() && !to.exists());
 
         // The kubelet creates a directory for a `subPath` that does not exist.

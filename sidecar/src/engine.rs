@@ -1,20 +1,24 @@
-//! The engine: every lock of this sidecar, behind plain method calls.
+//! The engine, which manages all locks of this sidecar and exposes them through plain method calls.
 //!
-//! It runs on one thread: the state is behind an [`Rc`] and never borrowed across an await. Each key of a policy has
-//! one [`pawl_lock::slot::Slot`]. The engine gives it events, carries out its actions, and keeps everything that a slot
-//! must not know: secret handles, leases over several keys, limits, streams, metrics.
+//! The engine runs on a single thread. Its state lives behind an [`Rc`] and is never borrowed
+//! across an await. Each key of a policy has one [`pawl_lock::slot::Slot`]. The engine sends events
+//! to the slots and executes the actions that they return. It also owns everything that a single
+//! slot must not know about: secret lease ids, multi-key leases, limits, streams and metrics.
 //!
 //! # Layout
-//! * [`operations`]: the methods of [`Engine`], one file for each.
-//! * [`state`]: the tables of slots, leases, waiters, timers and calls.
+//! * [`operations`]: the methods of [`Engine`], grouped by operation.
+//! * [`state`]: the tables of slots, leases, waiters, timers and backend calls.
 //! * [`driver`]: the task that polls backend calls and timers, and supervises the backends.
-//! * The other files define the types of the engine's interface.
+//! * The other modules define the types of the engine's public interface.
 //!
 //! # Guarantees
-//! * A [`WaiterHandle`] that is dropped gives up its place at once, and a grant that raced is released (law 5).
-//! * The state of a lease is computed against its deadline each time it is answered (law 3).
-//! * Everything has a bound: see [`Limits`] (law 6).
-//! * [`Engine::run`] owns every backend call and task; it ends only when the engine has drained (law 9).
+//! * Dropping a [`WaiterHandle`] removes the waiter from the queue immediately, and releases a
+//!   grant that raced with the drop (invariant: Cancellation).
+//! * The state of a lease is computed from its deadline every time it is reported (invariant: Local
+//!   deadlines).
+//! * Every collection has a maximum size, see [`EngineLimits`] (invariant: Bounded resources).
+//! * [`Engine::run`] owns every backend call and task, and returns only after the engine has
+//!   drained (invariant: Owned tasks).
 //!
 //! # Must not depend on
 //! HTTP, JSON, files, signals.
@@ -62,15 +66,18 @@ mod shutdown;
 mod state;
 mod status;
 
-/// The most entries of any list that the engine returns.
+/// The maximum number of entries in any list that the engine returns.
 pub const MAX_LISTED: usize = 1000;
 
-/// The number of a slot. That of a slot that was dropped finds no other.
+/// Identifies a slot. A stale id never matches a new slot.
 type SlotId = slotmap::DefaultKey;
-/// A map by ids that this process counts or draws. No caller can choose them, so their hash need not resist an attacker.
+
+/// A map keyed by ids that this process generates. Callers cannot choose these ids, so the hash
+/// function does not have to resist collision attacks.
 type IdMap<K, V> = HashMap<K, V, foldhash::fast::RandomState>;
 
-/// Every lock of this sidecar; cheap to clone. See the [module](self).
+/// A handle to the engine, which manages all locks of this sidecar. It is cheap to clone. See the
+/// [module documentation](self).
 #[derive(Clone, Debug)]
 pub struct Engine {
     inner: Rc<Inner>,
@@ -84,35 +91,35 @@ struct Inner {
     bell: Arc<Wakeups>,
     state: RefCell<EngineState>,
     reporter: RefCell<Reporter>,
-    /// Whether the reporter's board is out of date.
+    /// Whether the published status is out of date.
     is_stale: Cell<bool>,
 }
 
-/// The parts of an engine.
+/// The dependencies and limits that an [`Engine`] is created with.
 #[derive(Debug)]
 pub struct Config {
-    /// The clock of all instants and deadlines.
+    /// The clock that all instants and deadlines are measured on.
     pub clock: Clock,
-    /// The sidecar's name: the owner of leases whose caller names none.
+    /// The sidecar's name, which is the default owner of a lease.
     pub identity: Owner,
-    /// The sidecar's own bounds.
+    /// The limits that apply across all policies.
     pub limits: Limits,
-    /// Opens backends.
+    /// Opens the backend of each policy.
     pub opener: Box<dyn Opener>,
-    /// The metrics that the engine counts in.
+    /// The metrics that the engine updates.
     pub metrics: Metrics,
-    /// Shows policies that are not served, and the drain.
+    /// Where the engine reports unhealthy policies and the start of the drain.
     pub readiness: Readiness,
 }
 
-/// The sidecar's own bounds, over all policies.
+/// The sidecar's own limits, which apply to all policies together.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Limits {
-    /// Keys that are held, waited for or cleaned up after.
+    /// The maximum number of keys that are held, waited for or still being cleaned up.
     pub keys: usize,
-    /// Leases that are alive.
+    /// The maximum number of active leases.
     pub leases: usize,
-    /// Callers that wait.
+    /// The maximum number of waiting callers.
     pub waiters: usize,
 }
 
@@ -127,7 +134,8 @@ impl Default for Limits {
 }
 
 impl Engine {
-    /// An engine without policies. It does nothing until [`Engine::run`] is polled.
+    /// Creates an engine without policies. It does no background work until [`Engine::run`] is
+    /// polled.
     pub fn new(config: Config) -> Self {
         let Config {
             clock,
@@ -137,9 +145,11 @@ impl Engine {
             metrics,
             readiness,
         } = config;
+
         let reporter = Reporter::new(&identity, readiness);
         let bell = Arc::<Wakeups>::default();
         let state = EngineState::new(clock.clone(), identity, limits, Arc::clone(&bell));
+
         Self {
             inner: Rc::new(Inner {
                 clock,
@@ -153,35 +163,36 @@ impl Engine {
         }
     }
 
-    /// The state. It is never kept across an await, and nothing that runs while it is borrowed calls back into the
-    /// engine.
+    /// Borrows the state. The borrow must not be held across an await, and code that runs during
+    /// the borrow must not call back into the engine.
     fn state(&self) -> RefMut<'_, EngineState> {
         self.inner.state.borrow_mut()
     }
 
-    /// The board that `/status` shows.
+    /// Returns the board from which `/status` reads the latest report.
     pub fn status(&self) -> StatusBoard {
         self.inner.reporter.borrow().board()
     }
 
-    /// Sets the policy files that are refused. They replace those of the last call.
+    /// Replaces the list of refused policy files, and publishes the new status.
     pub fn set_faults(&self, faults: Vec<PolicyFileError>) {
         self.inner.reporter.borrow_mut().set_faults(faults);
         self.inner.is_stale.set(true);
         self.report(&self.state());
     }
 
-    /// Sets the reason why no policy can be read, or clears it. `/readyz` reports it.
+    /// Sets or clears the reason why no policy can be read. `/readyz` reports this reason.
     pub fn set_unreadable(&self, why: Option<String>) {
         self.inner.reporter.borrow_mut().set_unreadable(why);
     }
 
-    /// Marks the status as out of date, and wakes the engine's task to renew it.
+    /// Marks the status as out of date, and wakes the driver so that it publishes a new one.
     fn mark_stale(&self) {
         self.inner.is_stale.set(true);
         self.inner.bell.engine.wake();
     }
 
+    /// Publishes a new status if the current one is out of date.
     fn report(&self, state: &EngineState) {
         if self.inner.is_stale.replace(false) {
             let policies = state.policies.values();
@@ -190,13 +201,13 @@ impl Engine {
         }
     }
 
-    /// The clock of all instants and deadlines of this engine.
+    /// Returns the clock that all instants and deadlines of this engine are measured on.
     pub fn clock(&self) -> &Clock {
         &self.inner.clock
     }
 
-    /// Whether the policy of this lease asks for the pod's bearer token. An unknown id needs none. Unlike
-    /// [`Engine::lease`], this call does not count as a sign of the owner's life.
+    /// Returns whether the policy of this lease requires the pod's bearer token, or `false` if the
+    /// id is unknown. Unlike [`Engine::get_lease`], this call does not count as owner activity.
     pub fn lease_requires_token(&self, id: &LeaseId) -> bool {
         let state = self.state();
         let lease = state.leases.get(id);

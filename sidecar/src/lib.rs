@@ -1,15 +1,20 @@
-//! The sidecar of Pawl: distributed locks for the application beside it, over HTTP on the loopback interface.
+//! Pawl's sidecar: serves distributed locks to the application next to it, over HTTP on the
+//! loopback interface.
 //!
-//! [`policy`] reads a directory of `LockPolicy` files and gives them to the [`engine`], which drives the slots of
-//! `pawl_lock` with the backends of [`pawl_backends`]. [`api`] serves applications over HTTP, on the connections of [`transport`].
+//! [`policy`] reads a directory of `LockPolicy` files and passes them to the [`engine`], which
+//! drives the slots of `pawl_lock` against the backends of [`pawl_backends`]. [`api`] serves
+//! applications over HTTP, on the connections that [`transport`] provides.
 //!
 //! # Invariants
-//! * One thread: the engine's state is in an `Rc<RefCell>` that is never borrowed across an await.
-//! * [`engine`] knows no HTTP and no files; a backend knows no `LockPolicy`; [`policy`]
-//!   alone knows both files and backends.
-//! * Configuration that cannot work ends the process with exit code 64 before any address is bound. A policy that
-//!   cannot work is reported in log, metric and `/status`, and the process goes on.
-//! * Only the backend `kubernetes` talks to an API server: with any other, the sidecar runs without a cluster.
+//! * The engine runs on one thread. Its state is in an `Rc<RefCell>` that is never borrowed across
+//!   an await.
+//! * [`engine`] knows nothing about HTTP or files, and backends know nothing about `LockPolicy`.
+//!   Only [`policy`] deals with both files and backends.
+//! * An invalid configuration makes the process exit with code 64 before it binds any address. An
+//!   invalid policy is reported in the log, in a metric and in `/status`, and the process keeps
+//!   running.
+//! * Only the `kubernetes` backend talks to an API server. With any other backend, the sidecar runs
+//!   without a cluster.
 
 pub mod api;
 pub mod audience;

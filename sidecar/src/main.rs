@@ -1,4 +1,4 @@
-//! `pawl-sidecar`: see `pawl-sidecar --help`.
+//! The `pawl-sidecar` binary. Run `pawl-sidecar --help` for its usage.
 
 use std::{io, process::ExitCode, time::Duration};
 
@@ -10,8 +10,8 @@ use pawl_sidecar::{
 };
 use tokio::runtime::{Builder, LocalOptions};
 
-/// How long the event loop may stand still before the process ends itself. A hiccup of the machine is shorter, and few
-/// leases live for so long without a renewal.
+/// How long the event loop may be blocked before the watchdog terminates the process. Transient
+/// stalls of the machine are shorter than this, and few leases survive this long without a renewal.
 const STUCK: Duration = Duration::from_secs(30);
 
 fn main() -> ExitCode {
@@ -21,20 +21,24 @@ fn main() -> ExitCode {
     {
         return probe::main();
     }
+
     let config = match Config::from_args(std::env::args_os()) {
         Ok(config) => config,
         Err(code) => return code,
     };
-    // Not a LocalSet, because each wake-up of one from outside writes to the event loop's file descriptor.
+
+    // Use a local runtime rather than a LocalSet, which writes to the event loop's file descriptor
+    // each time it is woken from outside.
     let runtime = Builder::new_current_thread()
         .enable_all()
         .build_local(LocalOptions::default());
     let ended = runtime.and_then(|runtime| {
         let ended = runtime.block_on(watched(config));
-        // Without waiting for the threads of the runtime, on which the lookup of a host name can hang.
+        // Don't wait for the runtime's blocking threads: a DNS lookup on one of them can hang.
         runtime.shutdown_background();
         ended
     });
+
     ended.unwrap_or_else(|error| {
         eprintln!("{PROGRAM}: the event loop cannot be made: {error}");
         ExitCode::FAILURE
@@ -53,6 +57,7 @@ async fn serve(config: Config) -> ExitCode {
     if let Some(reach) = config.check {
         return check::run(config, reach).await;
     }
+
     let options = telemetry::Options {
         service: PROGRAM,
         version: env!("CARGO_PKG_VERSION"),

@@ -1,8 +1,10 @@
 //! The sidecar's metrics.
 //!
-//! Labels are bounded: `policy` by the number of policies, the others by fixed lists. A policy's series are made when
-//! its backend is opened and removed when it is closed, so that edits do not pile up series. Keys, owners and leases
-//! are never labels. `docs/metrics.md` explains each metric.
+//! Label cardinality is bounded: `policy` by the number of policies, and the other labels by fixed
+//! lists. Keys, owners and leases are never used as labels. A policy's series are created when its
+//! backend is opened and removed when it is closed, so editing policies does not accumulate series.
+//!
+//! `docs/metrics.md` explains each metric.
 
 use prometheus::{
     Histogram, HistogramOpts, HistogramVec, IntCounter, IntCounterVec, IntGauge, IntGaugeVec, Opts,
@@ -13,22 +15,22 @@ mod policy;
 
 pub use policy::{Operation, PolicyMetrics};
 
-/// From 50 µs, a retained hold, to 60 s, a long wait.
+/// Ranges from 50 µs (a retained hold) to 60 s (a long wait).
 const ACQUIRE_BUCKETS: &[f64] = &[
     0.000_05, 0.000_1, 0.000_25, 0.000_5, 0.001, 0.002_5, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5,
     1.0, 2.5, 5.0, 10.0, 30.0, 60.0,
 ];
-/// From a millisecond to a day: leases are short transactions and elected leaders.
+/// Ranges from a millisecond (a short transaction) to a day (an elected leader).
 const HOLD_BUCKETS: &[f64] = &[
     0.001, 0.005, 0.01, 0.05, 0.1, 0.5, 1.0, 5.0, 10.0, 30.0, 60.0, 300.0, 900.0, 3600.0, 86400.0,
 ];
-/// From 50 µs, memory, to 10 s, a server that hangs.
+/// Ranges from 50 µs (the memory backend) to 10 s (a hung server).
 const REQUEST_BUCKETS: &[f64] = &[
     0.000_05, 0.000_1, 0.000_25, 0.000_5, 0.001, 0.002_5, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5,
     1.0, 2.5, 5.0, 10.0,
 ];
 
-/// All metrics of the sidecar, registered once.
+/// All of the sidecar's metrics. Clones share the same series.
 #[derive(Clone, Debug)]
 pub struct Metrics {
     acquire_seconds: HistogramVec,
@@ -46,10 +48,10 @@ pub struct Metrics {
 }
 
 impl Metrics {
-    /// Registers the metrics.
+    /// Creates the metrics and adds them to `registry`.
     ///
     /// # Errors
-    /// When one of them is registered already.
+    /// Fails if one of the metrics is already registered.
     pub fn register(registry: &Registry) -> prometheus::Result<Self> {
         let policy = &["policy", "backend"];
         Ok(Self {
@@ -126,24 +128,25 @@ impl Metrics {
         })
     }
 
-    /// The metrics of one policy on one backend. The series of the hot path are looked up here, once.
+    /// Creates the series of one policy on one backend. The series on the hot path are looked up
+    /// here once, rather than at each use.
     pub fn policy(&self, policy: &str, backend: &'static str) -> PolicyMetrics {
         PolicyMetrics::new(self, policy, backend)
     }
 
-    /// Counts a policy file that was read.
+    /// Counts a load of a policy file. `result` is `ok` or `error`.
     pub fn reloaded(&self, result: &str) {
         self.reloads.with_label_values(&[result]).inc();
     }
 
-    /// Shows the generation that is served.
+    /// Sets the generation of a policy that is being served.
     pub fn set_generation(&self, policy: &str, generation: i64) {
         self.generation.with_label_values(&[policy]).set(generation);
     }
 
     /// Removes the generation of a policy that is no longer served.
     pub fn forget_generation(&self, policy: &str) {
-        // Fails only if the generation was never shown.
+        // This fails only if the generation was never set.
         let _ = self.generation.remove_label_values(&[policy]);
     }
 }
@@ -155,7 +158,8 @@ fn reloads(registry: &Registry) -> prometheus::Result<IntCounterVec> {
         "Policy files that were read because they were new or had changed, by how that ended",
         &["result"],
     )?;
-    // Shown as 0 from the start, because a rate misses the first event of a series that appears with it.
+
+    // Initialize the series to 0, because rate() misses the increment that creates a series.
     for result in ["ok", "error"] {
         reloads.with_label_values(&[result]);
     }

@@ -1,7 +1,8 @@
-//! Policies: from a directory of files to the policies that the engine serves.
+//! Loads policies from a directory of files into the engine.
 //!
-//! [`Directory`] reads the files, [`settings()`] turns a `LockPolicy` into the engine's settings, [`Backends`] opens
-//! backends, and [`Reloader`] applies changes and reports problems. If a file cannot be read, its last good policy stays.
+//! [`PolicyDirectory`] reads the files, and [`settings()`] converts each `LockPolicy` to the
+//! engine's settings. [`BuiltinBackends`] opens their backends. [`PolicyReloader`] applies changes
+//! and reports errors. If a file becomes unreadable or invalid, its last valid policy stays in use.
 
 pub use directory::{Directory, FileError, Loaded, PolicyFile};
 pub use opener::Backends;

@@ -1,10 +1,12 @@
-//! `pawl-sidecar --probe`: reports whether the sidecar of this container is ready.
+//! `pawl-sidecar --probe`: reports whether the sidecar in this container is ready.
 //!
-//! The kubelet runs it in the container. The request stays on the loopback interface, where no service mesh, network
-//! policy or address family can block it, as happens to probes that the kubelet sends itself.
+//! The kubelet runs this as an exec probe. Its request stays on the loopback interface, so unlike
+//! the kubelet's own HTTP probes it cannot be blocked by a service mesh, a network policy or a
+//! mismatch of address families.
 //!
-//! Each run costs the start of a process. So it waits for the sidecar instead of failing at once: a pod needs one or
-//! two runs, and goes on as soon as the sidecar is ready.
+//! Each run has to start a process, so the probe waits for the sidecar instead of failing
+//! immediately. A pod then needs only one or two runs, and proceeds as soon as the sidecar is
+//! ready.
 
 use std::{
     io::{self, Read as _, Write as _},
@@ -22,22 +24,26 @@ use pawl_kit::{
 
 use crate::cli::{ADMIN, PROGRAM};
 
-/// The flag that starts the probe, as the only argument.
+/// The flag that selects the probe. It must be the first argument.
 pub const FLAG: &str = "--probe";
-/// How long it waits for the sidecar: less than the `timeoutSeconds` of the probe, so that the kubelet shows the reason.
+/// How long to wait for the sidecar. It is less than the probe's `timeoutSeconds`, so that the
+/// kubelet can show the reason for a failure.
 const TIMEOUT: Duration = Duration::from_secs(8);
-/// The pause between two requests.
+/// The delay between two requests.
 const PAUSE: Duration = Duration::from_millis(20);
-/// The longest time of one request.
+/// The timeout for connecting, and for each read and write.
 const LONGEST: Duration = Duration::from_secs(1);
-/// The most bytes of an answer that are read; the status is at its beginning.
+/// The maximum number of response bytes to read. The status line is at the start, so this is
+/// enough.
 const LONGEST_ANSWER: u64 = 4 * 1024;
 
-/// Exits 0 when the sidecar that listens at `PAWL_ADMIN` is ready, 1 when it is not within 8 s, 64 for an address that cannot be used.
+/// Probes the sidecar that listens at `PAWL_ADMIN`. The exit code is 0 if it is ready, 1 if it does
+/// not become ready within 8 s, and 64 if the address is invalid.
 pub fn main() -> ExitCode {
-    let set = std::env::var(ADMIN.env).ok();
-    let set = set.filter(|text| !text.is_empty());
-    let admin = match set.as_deref().map(|text| address(ADMIN, text)) {
+    let configured = std::env::var(ADMIN.env)
+        .ok()
+        .filter(|text| !text.is_empty());
+    let admin = match configured.as_deref().map(|text| address(ADMIN, text)) {
         None => SocketAddr::new(Ipv4Addr::UNSPECIFIED.into(), DEFAULT_ADMIN_PORT),
         Some(Ok(admin)) => admin,
         Some(Err(error)) => {
@@ -45,6 +51,7 @@ pub fn main() -> ExitCode {
             return ExitCode::from(EX_USAGE);
         }
     };
+
     match wait(admin, TIMEOUT) {
         Ok(()) => ExitCode::SUCCESS,
         Err(reason) => {
@@ -54,10 +61,11 @@ pub fn main() -> ExitCode {
     }
 }
 
-/// Asks until the sidecar is ready. The error is the last answer.
+/// Polls until the sidecar is ready. On timeout, returns the reason for the last failure.
 fn wait(admin: SocketAddr, timeout: Duration) -> Result<(), String> {
     let clock = Clock::system();
     let start = clock.now();
+
     loop {
         let Err(reason) = ask(admin) else {
             return Ok(());
@@ -69,6 +77,8 @@ fn wait(admin: SocketAddr, timeout: Duration) -> Result<(), String> {
     }
 }
 
+/// Requests `/readyz` from the first local address that responds. The error is the response on a
+/// single line, or the last I/O error.
 fn ask(admin: SocketAddr) -> Result<(), String> {
     let mut reason = String::new();
     for ip in local(admin.ip()) {
@@ -81,12 +91,13 @@ fn ask(admin: SocketAddr) -> Result<(), String> {
     Err(reason)
 }
 
-/// The addresses at which this container reaches a listener on `ip`.
+/// Returns the addresses at which this container can reach a listener that is bound to `ip`.
 fn local(ip: IpAddr) -> Vec<IpAddr> {
-    let (v4, v6) = (Ipv4Addr::LOCALHOST.into(), Ipv6Addr::LOCALHOST.into());
+    let v4 = Ipv4Addr::LOCALHOST.into();
+    let v6 = Ipv6Addr::LOCALHOST.into();
     match ip {
         IpAddr::V4(ip) if ip.is_unspecified() => vec![v4],
-        // Without IPv6 on the machine, the sidecar listens on IPv4 only.
+        // If the machine has no IPv6, the sidecar falls back to listening on IPv4 only.
         IpAddr::V6(ip) if ip.is_unspecified() => vec![v4, v6],
         ip => vec![ip],
     }
@@ -96,8 +107,10 @@ fn status(address: SocketAddr) -> io::Result<String> {
     let mut stream = TcpStream::connect_timeout(&address, LONGEST)?;
     stream.set_read_timeout(Some(LONGEST))?;
     stream.set_write_timeout(Some(LONGEST))?;
+
     let request = format!("GET /readyz HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\n\r\n");
     stream.write_all(request.as_bytes())?;
+
     let mut answer = Vec::new();
     stream.take(LONGEST_ANSWER).read_to_end(&mut answer)?;
     Ok(String::from_utf8_lossy(&answer).into_owned())

@@ -1,4 +1,4 @@
-//! Starts the parts of the sidecar, runs them, and ends them in the right order.
+//! Starts the sidecar's components, runs them, and shuts them down in the right order.
 
 use std::{convert::Infallible, io, net::SocketAddr, path::PathBuf, time::Duration};
 
@@ -20,60 +20,65 @@ use crate::{
     token::Token,
 };
 
-/// The time that all parts have beyond the drain's own, before the rest is aborted: 5 s for the engine's backends, and
-/// a second for the servers.
+/// How long the components get to stop after the drain timeout, before they are aborted: 5 s for
+/// the engine's backends and 1 s for the servers.
 const GRACE: Duration = Duration::from_secs(6);
 
-/// The reason why the sidecar did not start or did not end cleanly.
+/// Why the sidecar failed to start or to shut down cleanly.
 #[derive(Debug, thiserror::Error)]
 pub enum RunError {
-    /// An address cannot be bound.
+    /// The admin server's address could not be bound.
     #[error("{address} cannot be bound: {source}")]
     Bind {
-        /// The address.
+        /// The configured address.
         address: SocketAddr,
-        /// The system's error.
+        /// The underlying I/O error.
         source: io::Error,
     },
-    /// An address of the lock API cannot be bound.
+    /// An address of the lock API could not be bound.
     #[error("the lock API: {0}")]
     Api(#[from] api::BindError),
-    /// The token's file cannot be used.
+    /// The token file is invalid, or could not be read or created.
     #[error("the token file {} cannot be used: {source}", path.display())]
     Token {
-        /// Its path.
+        /// The path of the token file.
         path: PathBuf,
-        /// The system's error.
+        /// The underlying I/O error.
         source: io::Error,
     },
-    /// The program `pawl` cannot be copied.
+    /// The `pawl` binary could not be copied.
     #[error("{0}")]
     Copy(#[from] CopyError),
-    /// Signals cannot be caught.
+    /// The signal handlers could not be installed.
     #[error("signals cannot be caught: {0}")]
     Signals(#[source] io::Error),
-    /// Metrics cannot be registered: a bug.
+    /// The metrics could not be registered, which is a bug.
     #[error("metrics cannot be registered: {0}")]
     Metrics(#[from] prometheus::Error),
-    /// A task failed, or did not end in time.
+    /// A task failed, or did not stop in time.
     #[error("{0}")]
     Task(#[from] Failure),
 }
 
 /// Runs the sidecar until it has drained.
 ///
-/// The order at the end: acquires are refused, leases end, the engine releases the holds or leaves them to expire; then the
-/// lock API stops, so that callers receive its answers; then the admin server, so that probes and scrapes are answered to
-/// the end.
+/// Shutdown happens in this order:
 ///
-/// Runs in a [`tokio::runtime::LocalRuntime`] or a [`tokio::task::LocalSet`].
+/// 1. The engine refuses new acquires, ends the leases, and releases its holds or leaves them to
+///    expire.
+/// 2. The lock API stops. It outlives the engine so that callers receive the engine's last
+///    responses.
+/// 3. The admin server stops last, so that probes and scrapes succeed until the end.
+///
+/// Must run in a [`tokio::runtime::LocalRuntime`] or a [`tokio::task::LocalSet`].
 ///
 /// # Errors
-/// [`RunError`].
+/// Returns a [`RunError`] if startup fails, or if a task fails or does not stop in time.
 pub async fn run(config: Config) -> Result<(), RunError> {
     let signals = Signals::install().map_err(RunError::Signals)?;
     let hangups = Hangups::install().map_err(RunError::Signals)?;
     config.copy_cli.as_deref().map_or(Ok(()), copy_cli::run)?;
+
     let readiness = Readiness::new();
     let starting = readiness.latch("policies");
     let registry = registry(BuildInfo {
@@ -82,6 +87,7 @@ pub async fn run(config: Config) -> Result<(), RunError> {
         revision: option_env!("PAWL_REVISION").unwrap_or("unknown"),
     })?;
     let metrics = Metrics::register(&registry)?;
+
     let clock = Clock::system();
     let engine = Engine::new(engine::Config {
         opener: Box::new(Backends::new(
@@ -95,6 +101,7 @@ pub async fn run(config: Config) -> Result<(), RunError> {
         metrics: metrics.clone(),
         readiness: readiness.clone(),
     });
+
     let api = api::Server::bind(api::Config {
         engine: engine.clone(),
         token: load_token(&config)?,
@@ -105,13 +112,20 @@ pub async fn run(config: Config) -> Result<(), RunError> {
     for address in api.addresses() {
         tracing::info!(%address, "lock API listening");
     }
+
     let admin = Admin::new(readiness, registry, with_addresses(engine.status(), &api));
     let admin = bind_admin(config.admin, admin)?;
 
-    let (drain, engine_ended, api_ended) = (Drain::new(), Drain::new(), Drain::new());
-    let (engine_signal, api_signal) = (engine_ended.signal(), api_ended.signal());
+    // Each component stops when the one before it has stopped.
+    let drain = Drain::new();
+    let engine_ended = Drain::new();
+    let api_ended = Drain::new();
+    let engine_signal = engine_ended.signal();
+    let api_signal = api_ended.signal();
+
     let mut tasks = Tasks::new();
     tasks.onlooker("signals", signals.run(drain.clone()));
+
     let policies = Directory::new(&config.policies);
     let reloader = Reloader::new(policies, engine.clone(), metrics);
     let (loading, loaded) = oneshot::channel::<Infallible>();
@@ -122,6 +136,7 @@ pub async fn run(config: Config) -> Result<(), RunError> {
             () = stop.draining() => Ok(()),
         }
     });
+
     let signal = drain.signal();
     let ending = engine::ShutdownOptions::new(config.drain_timeout, config.on_term);
     tasks.essential_local("engine", async move {
@@ -129,19 +144,24 @@ pub async fn run(config: Config) -> Result<(), RunError> {
         engine_ended.start();
         ended
     });
+
     tasks.essential_local("api", async move {
-        // The first caller finds the policies. The error says that they were read, or that the drain began before.
+        // Wait for the policies, so that the first request finds them. Nothing is ever sent: the
+        // sender is dropped after the first load, or if the drain starts before that.
         let _ = loaded.await;
         let ended = api.run(engine_signal.draining()).await;
         api_ended.start();
         ended
     });
+
     tasks.essential("admin", admin.run(api_signal.draining()));
+
     tasks.run(&drain, ending.grace() + GRACE).await?;
     Ok(())
 }
 
-/// The engine's status, with the addresses of the lock API. With port 0 they are shown nowhere else.
+/// Adds the lock API's addresses to the engine's status. With port 0, clients have no other way to
+/// query them.
 fn with_addresses(engine: impl StatusSource, api: &api::Server) -> impl StatusSource {
     let addresses: Vec<String> = api.addresses().iter().map(ToString::to_string).collect();
     move || {
@@ -162,8 +182,8 @@ fn load_token(config: &Config) -> Result<Option<Token>, RunError> {
 }
 
 fn bind_admin(address: SocketAddr, admin: Admin) -> Result<AdminServer, RunError> {
-    let server = AdminServer::bind(address, admin);
-    let server = server.map_err(|source| RunError::Bind { address, source })?;
+    let server =
+        AdminServer::bind(address, admin).map_err(|source| RunError::Bind { address, source })?;
     tracing::info!(address = %server.local_addr(), "admin server listening");
     Ok(server)
 }

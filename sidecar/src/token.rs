@@ -1,4 +1,5 @@
-//! The pod's bearer token. The sidecar makes it, and the application reads it from a file that only the pod sees.
+//! The pod's bearer token. The sidecar generates it, and the application reads it from a file that
+//! only the pod can access.
 
 use std::{
     fs::{self, File},
@@ -12,21 +13,24 @@ use pawl_kit::secrets::Secret;
 
 use crate::audience::Audience;
 
-/// The lengths that are accepted of a token from elsewhere. 32 characters cannot be guessed, and the longest fits into
-/// a header.
+/// The valid lengths of a token in an existing file. The shortest cannot be guessed, and the
+/// longest still fits in a header.
 const ACCEPTED: RangeInclusive<usize> = 32..=4096;
 
-/// The pod's bearer token. Never shown.
+/// The pod's bearer token. Its `Debug` output is redacted.
 #[derive(Clone, Debug)]
 pub struct Token(Secret);
 
 impl Token {
-    /// Loads the token of this file, or creates it: 64 hexadecimal digits, readable by `audience`. A sidecar that
-    /// restarts finds the token that the application has already read. An existing file may have any secret of 32 to
-    /// 4096 printable ASCII characters without spaces; space at its end is ignored.
+    /// Loads the token from `path`. If the file does not exist, generates a token of 64 hexadecimal
+    /// digits and stores it there with the permissions of `access`.
+    ///
+    /// A restarted sidecar therefore keeps the token that the application has already read. An
+    /// existing file may contain any secret of 32 to 4096 printable ASCII characters without
+    /// spaces. Trailing whitespace is ignored.
     ///
     /// # Errors
-    /// When the file cannot be read or written, or does not contain a token.
+    /// Fails if the file cannot be read or written, or does not contain a valid token.
     pub fn load_or_create(path: &Path, audience: Audience) -> io::Result<Self> {
         match File::open(path) {
             Ok(file) => read(file),
@@ -35,9 +39,12 @@ impl Token {
         }
     }
 
-    /// Compares a token. The time does not depend on the text, only on its length.
+    /// Returns whether `presented` equals the token. The comparison time depends only on the
+    /// lengths, not on the contents.
     pub fn matches(&self, presented: &str) -> bool {
-        let (token, presented) = (self.0.expose().as_bytes(), presented.as_bytes());
+        let token = self.0.expose().as_bytes();
+        let presented = presented.as_bytes();
+
         let differing = token
             .iter()
             .zip(presented)
@@ -47,9 +54,11 @@ impl Token {
 }
 
 fn read(file: File) -> io::Result<Token> {
+    // Allow for a trailing CR LF, plus one more byte to detect a token that is too long.
     let mut text = String::new();
     file.take(*ACCEPTED.end() as u64 + 3)
         .read_to_string(&mut text)?;
+
     let token = text.trim_end();
     if ACCEPTED.contains(&token.len()) && token.bytes().all(|byte| byte.is_ascii_graphic()) {
         Ok(Token(Secret::new(token.to_owned())))
@@ -60,23 +69,27 @@ fn read(file: File) -> io::Result<Token> {
     }
 }
 
-/// Creates the file under another name and renames it, so that a reader finds either all of it or no file.
+/// Generates a token and stores it. The file is written under a temporary name and then renamed, so
+/// a reader never sees it incomplete.
 fn create(path: &Path, audience: Audience) -> io::Result<Token> {
     let bits: [u128; 2] = [rand::random(), rand::random()];
     let token = format!("{:032x}{:032x}", bits[0], bits[1]);
+
     let beside = path.with_added_extension("new");
     match fs::remove_file(&beside) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
         Ok(()) | Err(_) => {}
     }
+
     let mut options = File::options();
     let mut file = options
         .write(true)
         .create_new(true)
         .mode(audience.token_mode())
         .open(&beside)?;
-    // Set again, because the process's umask may have removed bits.
+    // Set the mode again, because the umask may have cleared some bits.
     file.set_permissions(fs::Permissions::from_mode(audience.token_mode()))?;
+
     file.write_all(token.as_bytes())?;
     file.sync_all()?;
     fs::rename(&beside, path)?;
@@ -87,7 +100,7 @@ fn create(path: &Path, audience: Audience) -> io::Result<Token> {
 mod tests {
     use super::*;
 
-    /// 256 random bits in hexadecimal digits.
+    /// The length of a generated token: 256 random bits in hexadecimal.
     const LENGTH: usize = 64;
 
     #[test]
@@ -95,19 +108,23 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("token");
         let token = Token::load_or_create(&path, Audience::Group).unwrap();
+
         let text = fs::read_to_string(&path).unwrap();
         assert_eq!(text.len(), LENGTH);
         let mode = fs::metadata(&path).unwrap().permissions().mode();
         assert_eq!(mode & 0o007, 0, "{mode:o}");
+
         assert!(token.matches(&text));
         assert!(
             Token::load_or_create(&path, Audience::Group)
                 .unwrap()
                 .matches(&text)
         );
+
         for wrong in ["", &text[1..], &format!("{text}0"), &"0".repeat(LENGTH)] {
             assert!(!token.matches(wrong), "{wrong}");
         }
+
         assert!(!format!("{token:?}").contains(&text[..8]));
     }
 
@@ -149,6 +166,7 @@ mod tests {
             assert!(error.to_string().contains("32 to 4096"), "{error}");
             assert_eq!(fs::read_to_string(&path).unwrap(), wrong);
         }
+
         assert!(Token::load_or_create(&dir.path().join("no/dir"), Audience::Group).is_err());
     }
 }

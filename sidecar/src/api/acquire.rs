@@ -1,4 +1,5 @@
-//! `POST /v1/locks/…` and `POST /v1/once/…`: acquire one key, or several, all or none.
+//! The handler of `POST /v1/locks/…` and `POST /v1/once/…`, which acquire one key, or multiple keys
+//! all-or-nothing.
 
 use std::rc::Rc;
 
@@ -21,22 +22,23 @@ use crate::{
     transport::Socket,
 };
 
-/// The properties of a request that its grant shows. A replayed grant shows those of the request that it answers.
+/// The properties of a request that affect how its grant is rendered. A replayed grant uses those
+/// of the retry, not those of the original request.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Caller {
-    /// The instant at which the request was complete. `waitedMs` counts from here.
+    /// When the request was fully received. `waitedMs` is measured from this instant.
     asked: Instant,
-    /// Whether the keys were in the body.
+    /// Whether the keys came from the body rather than from the path.
     is_several: bool,
 }
 
 impl Caller {
-    /// The JSON of a grant, with the time that is left now.
+    /// Renders a grant as JSON, with the time that remains at this moment.
     pub(super) fn grant(self, api: &Api, lease: &LeaseInfo) -> Vec<u8> {
         view::grant(lease, self.is_several, self.asked, api.engine.clock().now())
     }
 
-    /// The answer that delivers a grant.
+    /// Builds the response that delivers a grant.
     pub(super) fn respond(self, api: &Api, lease: &LeaseInfo, delivery: Rc<Delivery>) -> Response {
         Response {
             delivery: Some(delivery),
@@ -45,7 +47,7 @@ impl Caller {
     }
 }
 
-/// Acquires the key of the path, or else the keys of the body.
+/// Starts acquiring `key`, or the keys in the body if the path has no key.
 pub(super) fn begin(
     api: &Rc<Api>,
     policy: Rc<Policy>,
@@ -64,17 +66,20 @@ pub(super) fn begin(
         .is_bound
         .then(|| api.processes.watch(socket))
         .transpose()?;
+
     let mut options = body.options;
     options.attached = request.headers.accept.is_some_and(wants_stream);
     if !options.attached {
         body.stream.refuse()?;
     }
+
     match (options.attached, RequestKey::of(request)?) {
         (false, None) => {
             let waiter = api.engine.begin(&policy, keys, options)?;
             Ok(Step::Acquire(waiter, caller, process))
         }
-        // The process is not watched, because the connection ends with it.
+        // There is no need to watch the process: its exit closes the connection, which releases the
+        // lease.
         (true, None) => {
             let waiter = api.engine.begin(&policy, keys, options)?;
             Ok(Step::Stream(Box::new(Stream::Hold(
@@ -83,15 +88,16 @@ pub(super) fn begin(
                 body.stream,
             ))))
         }
-        (false, Some(once)) => {
+        (false, Some(idempotency_key)) => {
             let engine = api.engine.clone();
             let work = |ticket| async move {
                 let id = engine.acquire(&policy, keys, options).await?.lease_id;
                 Ok((id, Some(Delivery::new(&engine, id, process, Some(ticket)))))
             };
+
             delivery::once(
                 api,
-                &once,
+                &idempotency_key,
                 work,
                 Step::Cancellable,
                 move |api, id, delivery| {
@@ -107,12 +113,14 @@ pub(super) fn begin(
     }
 }
 
-/// Whether `Accept` asks for the lease as an event stream. The weight zero means "not this" (RFC 9110, 12.4.2).
+/// Returns whether the `Accept` header requests the lease as an event stream. A weight of zero
+/// means "not acceptable" (RFC 9110, 12.4.2).
 fn wants_stream(accept: &[u8]) -> bool {
     let is_zero = |parameter: &[u8]| match parameter {
         [b'q' | b'Q', b'=', b'0', rest @ ..] => rest.iter().all(|byte| matches!(byte, b'0' | b'.')),
         _ => false,
     };
+
     accept.split(|byte| *byte == b',').any(|range| {
         let mut parts = range.split(|byte| *byte == b';').map(<[u8]>::trim_ascii);
         let kind = parts.next().unwrap_or_default();

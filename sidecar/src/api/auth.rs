@@ -1,5 +1,5 @@
-//! The policy or the lease that a call names, if the caller may use it: policies with `sidecar.auth: Token` require the
-//! pod's bearer token.
+//! Authorizes access to the policy or lease that a request addresses. Policies with
+//! `sidecar.auth: Token` require the pod's bearer token.
 
 use std::rc::Rc;
 
@@ -7,7 +7,7 @@ use super::{Api, error::ApiError};
 use crate::engine::{EngineError, LeaseId, Policy};
 
 impl Api {
-    /// The policy of this name.
+    /// Looks up a policy by name, and checks the bearer token if the policy requires it.
     pub(super) fn policy(
         &self,
         name: &str,
@@ -20,7 +20,8 @@ impl Api {
         Ok(policy)
     }
 
-    /// The lease with this id. An id that leads to no lease has nothing to protect.
+    /// Parses a lease id, and checks the bearer token if the lease's policy requires it. An unknown
+    /// id needs no token, because there is nothing to protect.
     pub(super) fn lease(
         &self,
         id: &str,
@@ -30,24 +31,26 @@ impl Api {
         if self.engine.lease_requires_token(&id) {
             self.check_token(authorization)?;
         }
+
+        // A caller that knows the id must have read the grant.
         self.engine.named(&id);
         Ok(id)
     }
 
     fn check_token(&self, authorization: Option<&[u8]>) -> Result<(), ApiError> {
         let token = self.token.as_ref().ok_or(ApiError::NoToken)?;
-        let text = authorization.map(|bytes| str::from_utf8(bytes).unwrap_or_default());
-        Err(ApiError::Unauthorized(
-            match text.map(|text| text.split_once(' ')) {
-                None => "the request has no Authorization: Bearer",
-                Some(Some((scheme, presented))) if scheme.eq_ignore_ascii_case("bearer") => {
-                    if token.matches(presented.trim_start_matches(' ')) {
-                        return Ok(());
-                    }
-                    "the bearer token does not match"
+        let header = authorization.map(|bytes| str::from_utf8(bytes).unwrap_or_default());
+
+        let problem = match header.map(|header| header.split_once(' ')) {
+            None => "the request has no Authorization: Bearer",
+            Some(Some((scheme, presented))) if scheme.eq_ignore_ascii_case("bearer") => {
+                if token.matches(presented.trim_start_matches(' ')) {
+                    return Ok(());
                 }
-                Some(_) => "the Authorization is not a bearer token",
-            },
-        ))
+                "the bearer token does not match"
+            }
+            Some(_) => "the Authorization is not a bearer token",
+        };
+        Err(ApiError::Unauthorized(problem))
     }
 }

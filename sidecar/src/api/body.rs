@@ -1,4 +1,5 @@
-//! The body of a request: a small JSON object, parsed strictly and once. An error names the wrong field and a valid value.
+//! Strict parsing of request bodies, which are small JSON objects. Errors name the invalid field
+//! and suggest a valid value.
 
 use std::{fmt, time::Duration};
 
@@ -13,32 +14,34 @@ use serde_json::Value;
 use super::route::Verb;
 use crate::engine::AcquireOptions;
 
-/// The fields of all verbs. A body has only those of its own verb.
+/// The parsed body of a request. It has the fields of all verbs, but only those of the request's
+/// verb can be set.
 #[derive(PartialEq, Eq, Debug, Default)]
 pub struct Body {
     /// `ttl`, `wait`, `owner`, `mode`, `renew`, `maxHold`, `minHold` and `keep`.
     pub options: AcquireOptions,
-    /// `bind`: whether the lease ends with the caller's process.
+    /// `bind`: whether the lease is released when the caller's process exits.
     pub is_bound: bool,
     /// `notice` and `events`.
     pub stream: StreamOptions,
-    /// `keys`.
+    /// `keys`: the keys of a multi-key acquire.
     pub keys: Option<Vec<Key>>,
-    /// `fencingToken`.
+    /// `fencingToken`: the token that a fence request presents.
     pub fencing_token: Option<FencingToken>,
 }
 
-/// The fields that only an acquire with an event stream has.
+/// The fields that apply only to an acquire with an event stream.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct StreamOptions {
-    /// `notice`: how long the key stays closed after `lost`.
+    /// `notice`: how long the key stays closed after a `lost` event.
     pub notice: Option<Duration>,
-    /// `events`: whether only the last event follows the grant.
+    /// `events`: whether the grant is followed only by the final event.
     pub is_quiet: bool,
 }
 
 impl StreamOptions {
-    /// Refuses them for a request without a stream, where they would have no effect.
+    /// Fails if any option is set. Used for requests without a stream, where the options would have
+    /// no effect.
     pub(super) fn refuse(self) -> Result<(), BodyError> {
         let field = match self {
             Self {
@@ -47,45 +50,49 @@ impl StreamOptions {
             Self { is_quiet: true, .. } => "events",
             _ => return Ok(()),
         };
+
         let problem = "needs the header Accept: text/event-stream";
         Err(BodyError::Invalid(field, problem.to_owned()))
     }
 }
 
-/// The problem with a body.
+/// Why a request body is invalid.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum BodyError {
-    /// It is not declared as JSON in UTF-8.
+    /// The `Content-Type` does not declare JSON in UTF-8.
     #[error(
         "the body's Content-Type is not application/json; with curl, add -H 'Content-Type: application/json'"
     )]
     MediaType,
-    /// It is not JSON.
+    /// The body is not valid JSON.
     #[error("{0}")]
     NotJson(String),
-    /// It is JSON, but not an object.
+    /// The body is valid JSON, but not an object.
     #[error("the body is not a JSON object; write for example {{}}")]
     NotAnObject,
-    /// It has a field, and its verb has none.
+    /// The body has a field, but the verb accepts none.
     #[error("this call takes no body")]
     Unexpected,
-    /// It has a field that is not one of its verb.
+    /// The body has a field that the verb does not accept.
     #[error("{0:?} is not known; known are {known}", known = .1.fields().join(", "))]
     Unknown(String, Verb),
-    /// It has a field twice.
+    /// A field appears twice.
     #[error("{0:?} is given twice")]
     Duplicate(&'static str),
-    /// A field, and the problem with it as the rest of a sentence.
+    /// A field is missing or has an invalid value. Holds the field's name and a phrase that follows
+    /// it in the message, such as "is missing".
     #[error("{0} {1}; write for example {example}", example = example(.0))]
     Invalid(&'static str, String),
 }
 
 impl Body {
-    /// Parses the body of a verb. An empty one has no fields, and a field that is `null` counts as absent, because many clients
-    /// send `{}` with every request, and `null` for what is not set.
+    /// Parses the body of a request for `verb`.
+    ///
+    /// An empty body is equivalent to `{}`, and a `null` field counts as absent. Many clients send
+    /// `{}` with every request, and `null` for unset values.
     ///
     /// # Errors
-    /// [`BodyError`] for the first fault.
+    /// Returns a [`BodyError`] for the first problem found.
     pub fn parse(content_type: Option<&[u8]>, bytes: &[u8], verb: Verb) -> Result<Self, BodyError> {
         let mut body = Self::default();
         if bytes.is_empty() {
@@ -93,6 +100,7 @@ impl Body {
         } else if !content_type.is_some_and(is_json) {
             return Err(BodyError::MediaType);
         }
+
         let members = members(bytes)?;
         for (at, (name, value)) in members.iter().enumerate() {
             let field = match verb.fields().iter().find(|field| *field == name) {
@@ -100,9 +108,11 @@ impl Body {
                 None if verb.fields().is_empty() => return Err(BodyError::Unexpected),
                 None => return Err(BodyError::Unknown(name.chars().take(64).collect(), verb)),
             };
+
             if members[..at].iter().any(|(earlier, _)| earlier == name) {
                 return Err(BodyError::Duplicate(field));
             }
+
             if !value.is_null() {
                 body.set(field, value)
                     .map_err(|problem| BodyError::Invalid(field, problem))?;
@@ -111,6 +121,7 @@ impl Body {
         Ok(body)
     }
 
+    /// Parses and stores one field. The error is the phrase for [`BodyError::Invalid`].
     fn set(&mut self, field: &str, value: &Value) -> Result<(), String> {
         let options = &mut self.options;
         match field {
@@ -141,7 +152,7 @@ impl Body {
             "events" => self.stream.is_quiet = word(value, &[("all", false), ("last", true)])?,
             "keys" => self.keys = Some(keys(value)?),
             "fencingToken" => self.fencing_token = Some(token(value)?),
-            _ => unreachable!("each field of a verb is read here"),
+            _ => unreachable!("every field of every verb is handled above"),
         }
         Ok(())
     }
@@ -153,7 +164,7 @@ impl BodyError {
     }
 }
 
-/// A valid value of a field.
+/// Returns a valid value of `field`, for use in error messages.
 fn example(field: &str) -> &'static str {
     match field {
         "wait" => r#""5s""#,
@@ -181,10 +192,12 @@ fn is_json(content_type: &[u8]) -> bool {
             None | Some(b"utf-8" | b"\"utf-8\"")
         )
     };
+
     parts.next() == Some(b"application/json") && parts.all(is_utf8)
 }
 
-/// The members of an object as they were written. A [`Value`] would hide a name that stands twice.
+/// Parses a JSON object into its members, in their original order. Parsing into a [`Value`] would
+/// hide duplicate names.
 fn members(bytes: &[u8]) -> Result<Vec<(String, Value)>, BodyError> {
     struct Members;
 
@@ -204,6 +217,8 @@ fn members(bytes: &[u8]) -> Result<Vec<(String, Value)>, BodyError> {
     let members = json
         .deserialize_map(Members)
         .and_then(|members| json.end().map(|()| members));
+
+    // Parse again to tell invalid JSON from valid JSON that is not an object.
     members.map_err(|_| match serde_json::from_slice::<Value>(bytes) {
         Ok(_) => BodyError::NotAnObject,
         Err(error) => BodyError::NotJson(error.to_string()),
@@ -219,6 +234,7 @@ fn duration(value: &Value) -> Result<Duration, String> {
     Ok(duration.as_std())
 }
 
+/// Parses a string that must be one of `choices`, and returns the value paired with it.
 fn word<T: Copy>(value: &Value, words: &[(&str, T)]) -> Result<T, String> {
     let text = text(value)?;
     let found = words.iter().find(|(word, _)| *word == text);
@@ -235,18 +251,20 @@ fn keys(value: &Value) -> Result<Vec<Key>, String> {
         .collect()
 }
 
-/// Reads a token, also as `7.0` or `1e3`, because some languages have no other numbers.
+/// Parses a fencing token. It also accepts forms such as `7.0` and `1e3`, because some languages
+/// have only floating-point numbers.
 #[expect(
     clippy::cast_possible_truncation,
     clippy::cast_sign_loss,
-    reason = "tokens are exact as doubles, and the cast saturates to numbers that are no tokens"
+    reason = "every token is exact as a double, and the cast saturates to invalid tokens"
 )]
 fn token(value: &Value) -> Result<FencingToken, String> {
     let number = value.as_f64().ok_or_else(|| mistyped(value, "a number"))?;
     let token = FencingToken::try_new(number as u64).ok();
     token.filter(|_| number.fract() == 0.0).ok_or_else(|| {
-        let (least, most) = (FencingToken::MIN.get(), FencingToken::MAX.get());
-        format!("is not a whole number from {least} to {most}")
+        let min = FencingToken::MIN.get();
+        let max = FencingToken::MAX.get();
+        format!("is not a whole number from {min} to {max}")
     })
 }
 

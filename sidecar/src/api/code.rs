@@ -1,11 +1,11 @@
-//! The error codes of the API, explained in `docs/errors.md`.
+//! The API's error codes, which `docs/errors.md` explains to users.
 
 use http::StatusCode;
 use pawl_kit::problem::Problem;
 
 macro_rules! codes {
     ($($(#[doc = $doc:literal])+ $name:ident = $status:ident $code:literal $title:literal,)*) => {
-        /// A kind of failure.
+        /// An error code of the API, with its HTTP status and title.
         #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
         pub enum Code {$(
             $(#[doc = $doc])+
@@ -13,20 +13,21 @@ macro_rules! codes {
         )*}
 
         impl Code {
-            /// All of them.
+            /// Every error code, in declaration order.
             pub const ALL: &[Self] = &[$(Self::$name),*];
 
-            /// The stable word: `code` in the answer, and the end of `type`.
+            /// Returns the stable identifier, which appears as `code` in the response and at the
+            /// end of its `type`.
             pub const fn as_str(self) -> &'static str {
                 match self {$(Self::$name => $code,)*}
             }
 
-            /// The HTTP status.
+            /// Returns the HTTP status of responses with this code.
             pub const fn status(self) -> StatusCode {
                 match self {$(Self::$name => StatusCode::$status,)*}
             }
 
-            /// A sentence that is the same for each error with this code.
+            /// Returns a one-sentence summary that is the same for all errors with this code.
             pub const fn title(self) -> &'static str {
                 match self {$(Self::$name => $title,)*}
             }
@@ -35,93 +36,93 @@ macro_rules! codes {
 }
 
 impl Code {
-    /// A problem of this kind.
+    /// Creates the problem details for an error with this code.
     pub(super) fn problem(self, detail: &dyn std::fmt::Display) -> Problem {
         Problem::new(self.status(), self.as_str(), self.title()).with_detail(detail.to_string())
     }
 }
 
 codes! {
-    /// Not well-formed, or ambiguous.
+    /// The request is malformed or ambiguous.
     MalformedRequest = BAD_REQUEST "malformed_request" "The request is not well-formed",
-    /// The body is not JSON.
+    /// The body is not valid JSON.
     InvalidJson = BAD_REQUEST "invalid_json" "The body is not JSON",
-    /// The key in the path is not valid.
+    /// The key in the path is invalid.
     InvalidKey = BAD_REQUEST "invalid_key" "The key in the path is not a key",
-    /// A query parameter or a header is not valid.
+    /// A query parameter or a header is invalid.
     InvalidParameter = BAD_REQUEST "invalid_parameter" "A query parameter or a header is not understood",
-    /// The policy requires the pod's token.
+    /// The policy requires the pod's bearer token, which is missing or wrong.
     Unauthorized = UNAUTHORIZED "unauthorized" "The policy requires the pod's bearer token",
     /// The request comes from a browser.
     BrowserRefused = FORBIDDEN "browser_refused" "Web pages have no access to locks",
-    /// The policy's `keys.allow` has no pattern for the key.
+    /// No pattern in the policy's `keys.allow` matches the key.
     KeyNotAllowed = FORBIDDEN "key_not_allowed" "The policy does not allow this key",
-    /// No such path.
+    /// The path matches no route.
     UnknownPath = NOT_FOUND "unknown_path" "There is nothing at this path",
-    /// No such policy.
+    /// The sidecar has no policy with this name.
     UnknownPolicy = NOT_FOUND "unknown_policy" "There is no such policy in this sidecar",
-    /// `-` with no policy, or with several.
+    /// The path uses `-` as the policy name, but the sidecar does not have exactly one policy.
     AmbiguousPolicy = NOT_FOUND "ambiguous_policy" "- stands for the only policy, and there is not exactly one",
-    /// No such lease, or it ended too long ago.
+    /// The lease does not exist, or it ended too long ago to be remembered.
     UnknownLease = NOT_FOUND "unknown_lease" "The lease is unknown here: rely on it until the last expiry that you received, then acquire again",
-    /// The path has only other methods.
+    /// The path exists, but does not allow this method.
     MethodNotAllowed = METHOD_NOT_ALLOWED "method_not_allowed" "The path does not have this method",
     /// The request took too long to arrive.
     RequestTimeout = REQUEST_TIMEOUT "request_timeout" "The request took too long to arrive",
-    /// A fence saw a larger token.
+    /// A higher fencing token has already been presented for the key.
     StaleToken = CONFLICT "stale_token" "A newer fencing token was seen",
-    /// The run has a mark.
+    /// The `once` run has already been marked as done.
     AlreadyDone = CONFLICT "already_done" "This run is done",
-    /// The lease ended without a release.
+    /// The lease ended without being released.
     LeaseLost = GONE "lease_lost" "The lease is lost: stop the work that it protects",
-    /// The lease was released before.
+    /// The lease has already been released.
     LeaseReleased = GONE "lease_released" "The lease was released before",
-    /// Over 32 KiB.
+    /// The body is larger than 32 KiB.
     BodyTooLarge = PAYLOAD_TOO_LARGE "body_too_large" "The body is too large",
-    /// Over 8 KiB.
+    /// The request target is longer than 8 KiB.
     UriTooLong = URI_TOO_LONG "uri_too_long" "The request target is too long",
     /// The body is not declared as JSON.
     UnsupportedMediaType = UNSUPPORTED_MEDIA_TYPE "unsupported_media_type" "The body is not application/json",
-    /// An unknown `Expect`.
+    /// The `Expect` header has an unsupported value.
     ExpectationFailed = EXPECTATION_FAILED "expectation_failed" "The expectation cannot be met",
-    /// A foreign `Host`.
+    /// The `Host` header names another server.
     Misdirected = MISDIRECTED_REQUEST "misdirected_request" "The request is meant for another server",
-    /// A field has a value that is refused.
+    /// A body field has an invalid value.
     InvalidField = UNPROCESSABLE_ENTITY "invalid_field" "A field of the body has a value that is refused",
-    /// A field is unknown.
+    /// The body has a field that the verb does not accept.
     UnknownField = UNPROCESSABLE_ENTITY "unknown_field" "The body has a field that is not known",
-    /// A field is there twice.
+    /// A field appears twice in the body.
     DuplicateField = UNPROCESSABLE_ENTITY "duplicate_field" "The body has a field twice",
-    /// One `Idempotency-Key` for two requests.
+    /// The `Idempotency-Key` was already used for a different request.
     IdempotencyMismatch = UNPROCESSABLE_ENTITY "idempotency_mismatch" "The Idempotency-Key was used for another request",
     /// The key is held by another owner.
     Held = LOCKED "held" "The key is held by another owner",
-    /// A limit is reached.
+    /// A limit of the sidecar or of the policy has been reached.
     LimitReached = TOO_MANY_REQUESTS "limit_reached" "A limit is reached",
-    /// The head is too large.
+    /// The request head is too long, or has too many headers.
     HeadersTooLarge = REQUEST_HEADER_FIELDS_TOO_LARGE "headers_too_large" "The request's head is too large",
-    /// The backend does not answer calls.
+    /// The backend is unavailable, and the call did not take effect.
     BackendUnavailable = SERVICE_UNAVAILABLE "backend_unavailable" "The backend cannot be used now",
-    /// A backend call got no answer.
+    /// A backend call got no usable response, so it may or may not have taken effect.
     BackendNoAnswer = SERVICE_UNAVAILABLE "backend_no_answer" "The backend did not answer: it is not known whether the call had its effect",
-    /// The backend has no room for more.
+    /// The backend is out of capacity.
     BackendFull = SERVICE_UNAVAILABLE "backend_full" "The backend has no room for more",
-    /// The record of the key has no room for another sidecar.
+    /// The key's lock record has no room for another sidecar.
     BackendRecordFull = SERVICE_UNAVAILABLE "backend_record_full" "Too many sidecars hold the key or wait for it",
-    /// The credentials, rights or addresses of the backend are wrong.
+    /// The backend's credentials, permissions or addresses are misconfigured.
     BackendConfig = SERVICE_UNAVAILABLE "backend_config" "The backend's configuration is at fault",
-    /// The TLS connection to the backend fails.
+    /// The TLS connection to the backend failed.
     BackendTls = SERVICE_UNAVAILABLE "backend_tls" "The TLS connection to the backend is refused",
-    /// Locks are not safe in the backend's set-up.
+    /// The backend is configured in a way that makes locks unsafe.
     BackendUnsafe = SERVICE_UNAVAILABLE "backend_unsafe" "The backend's set-up makes locks unsafe",
-    /// One of several keys was lost before the last was granted.
+    /// One key of a multi-key acquire was lost before the last one was granted.
     LostWhileAcquiring = SERVICE_UNAVAILABLE "lost_while_acquiring" "The lease was lost before it could be granted",
     /// The backend has not confirmed a release yet.
     Unconfirmed = ACCEPTED "unconfirmed" "Released, but the backend has not confirmed it yet",
-    /// The policy is refused, or changes its backend.
+    /// The policy was refused, or is switching to another backend.
     PolicyNotReady = SERVICE_UNAVAILABLE "policy_not_ready" "The policy cannot be served now",
     /// The sidecar is shutting down.
     Draining = SERVICE_UNAVAILABLE "draining" "The sidecar is shutting down",
-    /// HTTP/2, HTTP/3, …
+    /// The HTTP version is neither 1.0 nor 1.1.
     HttpVersion = HTTP_VERSION_NOT_SUPPORTED "http_version_not_supported" "Only HTTP/1.1 and HTTP/1.0 are supported",
 }

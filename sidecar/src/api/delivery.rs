@@ -1,4 +1,4 @@
-//! A grant on its way to its caller, and the answers to requests that are repeated.
+//! Tracks grants until they reach their callers, and runs requests that have an `Idempotency-Key`.
 
 use std::{cell::Cell, rc::Rc};
 
@@ -11,23 +11,28 @@ use super::{
 };
 use crate::engine::{Connected, Engine, LeaseId};
 
-/// The outcome of a request with an Idempotency-Key is the lease that it acquired, renewed or released.
+/// The cached result of an idempotent request is the id of the lease that it acquired, renewed or
+/// released.
 pub(super) type Replays = idempotency::Replays<LeaseId, Delivery>;
 type Ticket = idempotency::Ticket<LeaseId, Delivery>;
 
-/// A lease that was granted, until its answer was written. Dropped before that, it gives the lease up: a caller that left
-/// never holds (law 5). Everyone who answers with the lease has a share of it.
+/// A guard for a granted lease whose response has not been written yet.
+///
+/// Dropping it before [`GrantDelivery::mark_delivered`] releases the lease, so that a caller that
+/// has disconnected never holds a lock (invariant: Cancellation). All concurrent requests that
+/// respond with the same lease share one guard.
 #[derive(Debug)]
 pub(super) struct Delivery {
     engine: Engine,
     lease: LeaseId,
-    /// Where the grant is remembered for a replay.
+    /// The entry that caches this grant for retries. It is removed if the grant is never delivered.
     ticket: Option<Ticket>,
     is_done: Cell<bool>,
 }
 
 impl Delivery {
-    /// A grant that was not answered yet. The lease ends with `process`, if there is one.
+    /// Creates the guard for a new grant. If `process` is given, the lease is released when that
+    /// process exits.
     pub(super) fn new(
         engine: &Engine,
         lease: LeaseId,
@@ -35,9 +40,10 @@ impl Delivery {
         ticket: Option<Ticket>,
     ) -> Rc<Self> {
         if let Some(ended) = process {
-            // An error means that the lease has ended already.
+            // An error means that the lease has already ended.
             let _ = engine.release_when(&lease, ended);
         }
+
         Rc::new(Self {
             engine: engine.clone(),
             lease,
@@ -46,14 +52,15 @@ impl Delivery {
         })
     }
 
-    /// A grant that another caller was answered with before. It does not give the lease up.
+    /// Creates the guard for a grant that an earlier request has already delivered. Dropping it
+    /// does not release the lease.
     pub(super) fn again(engine: &Engine, lease: LeaseId) -> Rc<Self> {
         let delivery = Self::new(engine, lease, None, None);
         delivery.is_done.set(true);
         delivery
     }
 
-    /// Notes that the answer was written to this connection, and returns its lease.
+    /// Records that the response was written to `connection`, and returns the lease id.
     pub(super) fn done(&self, connection: &Connected) -> LeaseId {
         self.is_done.set(true);
         self.engine.delivered(&self.lease, connection);
@@ -72,8 +79,10 @@ impl Drop for Delivery {
     }
 }
 
-/// Does `work` once for all requests with this key; `wait` says how this caller waits for it. Each caller gets an answer of its
-/// own from `respond`, which shows the lease as it is then (law 3).
+/// Runs `work` only once for all requests that have the same idempotency key.
+///
+/// `into_step` determines how this caller waits for the work. `respond` builds a separate response
+/// for each caller, so that it shows the lease's current state (invariant: Local deadlines).
 pub(super) fn once<W: Future<Output = Done<LeaseId, Delivery>> + 'static>(
     api: &Rc<Api>,
     key: &RequestKey<'_>,

@@ -1,4 +1,4 @@
-//! From a request to the verb that answers it.
+//! Dispatches a request to the handler of its verb.
 
 use std::rc::Rc;
 
@@ -16,10 +16,12 @@ use super::{
 };
 use crate::{engine::DEFAULT_KEEP, transport::Socket};
 
-/// Calls the verb of a request, which answers at once or leaves a step that waits.
+/// Calls the handler for a request. Returns the next step, which is an error response if the
+/// request is invalid, and the request's trace.
 pub(super) fn begin(api: &Rc<Api>, request: &Request<'_>, socket: &Socket) -> (Step, Trace) {
     let route = Route::parse(request.method, request.path);
     let trace = Trace::begin(request, route.map_or("", |route| route.pattern));
+
     let step = match route {
         Some(route) => call(api, request, route, socket),
         None => Err(ApiError::UnknownPath),
@@ -36,22 +38,30 @@ fn call(
 ) -> Result<Step, ApiError> {
     let verb = route.verb.ok_or_else(|| ApiError::Method(route.allow()))?;
     let how = how(request.query, verb)?;
-    // A verb with fields reports their faults after those of the token and the key.
+
+    // For a verb that has body fields, token and key errors take precedence over body errors, so
+    // the body error is deferred.
     let body = match Body::parse(request.headers.content_type, &request.body, verb) {
         Err(error) if verb.fields().is_empty() => return Err(error.into()),
         body => body,
     };
+
+    // These are lazy, so that each verb validates only the parts that it uses.
     let policy = || api.policy(route.name, request.headers.authorization);
     let lease = || api.lease(route.name, request.headers.authorization);
     let key = || route::key(route.key);
     let once = || RequestKey::of(request);
+
     match verb {
         Verb::Acquire | Verb::AcquireSeveral => {
-            let (policy, key) = (policy()?, (verb == Verb::Acquire).then(key).transpose()?);
+            let policy = policy()?;
+            let key = (verb == Verb::Acquire).then(key).transpose()?;
             acquire::begin(api, policy, key, body?, request, socket)
         }
         Verb::Once => {
-            let (policy, key, mut body) = (policy()?, key()?, body?);
+            let policy = policy()?;
+            let key = key()?;
+            let mut body = body?;
             body.options.keep.get_or_insert(DEFAULT_KEEP);
             acquire::begin(api, policy, Some(key), body, request, socket)
         }
@@ -65,7 +75,7 @@ fn call(
     }
 }
 
-/// Reads the query. Only a release has one.
+/// Parses the query string. Only a release accepts query parameters.
 fn how(query: &str, verb: Verb) -> Result<How, ApiError> {
     match (query, verb) {
         ("", _) => Ok(How::default()),

@@ -1,10 +1,13 @@
-//! `Idempotency-Key`: the same key and request again has the same outcome.
+//! Support for `Idempotency-Key`: repeating a request with the same key yields the same result.
 //!
-//! * While the first request is under way, a second joins it. The work goes on as long as one of its callers is there.
-//! * Successes are remembered: [`MAX_OUTCOMES`] of them, each for [`MAX_AGE`]. The verbs answer a replay with the
-//!   lease as it is then, so that no lease is said to live longer than it does (law 3).
-//! * Failures are not remembered, because asking again may succeed: nothing was applied, or it is being compensated. They
-//!   push out no success. The same goes for a request that all of its callers left.
+//! * A retry that arrives while the first request is in flight joins it. The work continues as long
+//!   as at least one of its callers is waiting.
+//! * Up to [`MAX_RESULTS`] successful results are cached, each for [`MAX_AGE`]. Handlers respond to
+//!   a retry with the lease's current state, so they never overstate how long it is valid
+//!   (invariant: Local deadlines).
+//! * Failures are not cached, because a retry may succeed: the failed request either had no effect
+//!   or is being rolled back. Requests that all their callers abandoned are not cached either.
+//!   Neither kind evicts a successful result.
 
 use std::{
     cell::RefCell,
@@ -20,14 +23,15 @@ use sha2::{Digest, Sha256};
 
 use super::{error::ApiError, request::Request};
 
-/// The most outcomes that are remembered. Requests that are under way are bounded by the connections.
+/// The maximum number of cached results. In-flight requests do not count, because the connection
+/// limit bounds them.
 const MAX_OUTCOMES: usize = 10_000;
-/// How long an outcome is remembered.
+/// How long a result stays cached.
 const MAX_AGE: Duration = Duration::from_mins(10);
-/// The longest key.
+/// The maximum length of an idempotency key, in bytes.
 const MAX_KEY: usize = 128;
 
-/// A request's Idempotency-Key, and a hash of everything else that makes it this request.
+/// A request's `Idempotency-Key`, with a hash of its method, path, query and body.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct RequestKey<'a> {
     key: &'a str,
@@ -35,18 +39,21 @@ pub(super) struct RequestKey<'a> {
 }
 
 impl<'a> RequestKey<'a> {
-    /// The key of a request, if it has one.
+    /// Returns the request's idempotency key, or `None` if it has no such header.
     pub(super) fn of(request: &Request<'a>) -> Result<Option<Self>, ApiError> {
         let Some(key) = request.headers.idempotency_key else {
             return Ok(None);
         };
+
         let mut hash = Sha256::new();
-        // None of these contains a line feed, so two different requests are never hashed as the same text.
+        // None of these can contain a line feed, so different requests never produce the same hash
+        // input.
         for line in [request.method, request.path, request.query] {
             hash.update(line);
             hash.update("\n");
         }
         hash.update(&request.body);
+
         Self::try_new(key, hash.finalize().into()).map(Some)
     }
 
@@ -63,20 +70,22 @@ impl<'a> RequestKey<'a> {
     }
 }
 
-/// The result of a request, for each of its callers: the outcome, and a guard that only the callers keep alive.
+/// The result that each caller of a request receives: a value `T`, and an optional guard `G`. The
+/// cache holds only a weak reference to the guard, so the callers alone keep it alive.
 pub(super) type Done<T, G> = Result<(T, Option<Rc<G>>), ApiError>;
 type Work<T, G> = LocalBoxFuture<'static, Done<T, G>>;
 
-/// A request with a key.
+/// The state of a request after [`IdempotencyCache::start_or_join`].
 #[derive(Debug)]
 pub(super) enum Begun<T, G> {
-    /// It is under way: begun now, or joined.
+    /// The work has just been started, or an earlier request is still running it.
     Work(Shared<Work<T, G>>),
-    /// It was done before. The guard is there while an earlier caller has not got its answer.
+    /// An earlier request has completed the work. The guard is present as long as an earlier caller
+    /// still holds it.
     Done(T, Option<Rc<G>>),
 }
 
-/// All keys that are known.
+/// The in-flight requests and the cached results, by idempotency key.
 #[derive(Debug)]
 pub(super) struct Replays<T, G> {
     clock: Clock,
@@ -86,13 +95,14 @@ pub(super) struct Replays<T, G> {
 #[derive(Debug)]
 struct Table<T, G> {
     entries: HashMap<Rc<str>, Entry<T, G>>,
-    /// The outcomes that are remembered, oldest first: since when, and of which entry.
+    /// The keys of the cached results, ordered by completion time and entry id.
     done: BTreeMap<(Instant, u64), Rc<str>>,
     next: u64,
 }
 
 #[derive(Debug)]
 struct Entry<T, G> {
+    /// Distinguishes this entry from earlier and later entries with the same key.
     number: u64,
     fingerprint: [u8; 32],
     phase: Phase<T, G>,
@@ -101,11 +111,11 @@ struct Entry<T, G> {
 #[derive(Debug)]
 enum Phase<T, G> {
     UnderWay(WeakShared<Work<T, G>>),
-    /// Since this instant.
+    /// Holds the completion time, the value and the guard.
     Done(Instant, T, Weak<G>),
 }
 
-/// One entry, as its request knows it.
+/// A reference to one cache entry. It has no effect on a later entry that reuses the key.
 #[derive(Debug)]
 pub(super) struct Ticket<T, G> {
     replays: Weak<Replays<T, G>>,
@@ -113,11 +123,11 @@ pub(super) struct Ticket<T, G> {
     number: u64,
 }
 
-/// Forgets a request that all of its callers left.
+/// Removes the entry of an in-flight request when all of its callers have dropped the work.
 struct UnderWay<T, G>(Option<Ticket<T, G>>);
 
 impl<T: Clone + 'static, G: 'static> Replays<T, G> {
-    /// Knows no key.
+    /// Creates an empty cache.
     pub(super) fn new(clock: Clock) -> Rc<Self> {
         Rc::new(Self {
             clock,
@@ -129,10 +139,11 @@ impl<T: Clone + 'static, G: 'static> Replays<T, G> {
         })
     }
 
-    /// Begins a request, joins it, or finds its outcome.
+    /// Returns the cached result or the in-flight work for a request. If there is neither, calls
+    /// `start` to create the work.
     ///
     /// # Errors
-    /// [`ApiError::Mismatch`] if the key belongs to another request.
+    /// Returns [`ApiError::IdempotencyMismatch`] if the key belongs to a different request.
     pub(super) fn begin<W>(
         self: &Rc<Self>,
         request: &RequestKey<'_>,
@@ -144,6 +155,7 @@ impl<T: Clone + 'static, G: 'static> Replays<T, G> {
         let now = self.clock.now();
         let mut table = self.table.borrow_mut();
         table.expire(now);
+
         if let Some(entry) = table.entries.get(request.key) {
             let begun = match &entry.phase {
                 Phase::UnderWay(work) => work.upgrade().map(Begun::Work),
@@ -159,6 +171,7 @@ impl<T: Clone + 'static, G: 'static> Replays<T, G> {
                 None => {}
             }
         }
+
         let key: Rc<str> = request.key.into();
         let number = table.next;
         table.next += 1;
@@ -167,7 +180,9 @@ impl<T: Clone + 'static, G: 'static> Replays<T, G> {
             key: Rc::clone(&key),
             number,
         };
-        let (work, mut under_way) = (start(ticket()), UnderWay(Some(ticket())));
+
+        let work = start(ticket());
+        let mut under_way = UnderWay(Some(ticket()));
         let work = async move {
             let done = work.await;
             if let Some(ticket) = under_way.0.take() {
@@ -175,6 +190,8 @@ impl<T: Clone + 'static, G: 'static> Replays<T, G> {
             }
             done
         };
+
+        // The cache keeps only a weak reference, so the work is dropped with its last caller.
         let work = work.boxed_local().shared();
         if let Some(weak) = work.downgrade() {
             let entry = Entry {
@@ -189,7 +206,7 @@ impl<T: Clone + 'static, G: 'static> Replays<T, G> {
 }
 
 impl<T, G> Table<T, G> {
-    /// Forgets outcomes that are too old, and the oldest if there are too many.
+    /// Evicts expired results, and the oldest ones while the cache is over capacity.
     fn expire(&mut self, now: Instant) {
         while let Some(((at, _), _)) = self.done.first_key_value() {
             if self.done.len() <= MAX_OUTCOMES && now.saturating_since(*at) <= MAX_AGE {
@@ -203,7 +220,7 @@ impl<T, G> Table<T, G> {
 }
 
 impl<T: Clone, G> Ticket<T, G> {
-    /// Remembers a success, forgets a failure.
+    /// Caches a successful result, or removes the entry if the request failed.
     fn finish(&self, done: &Done<T, G>) {
         let Ok((outcome, guard)) = done else {
             return self.forget();
@@ -211,6 +228,7 @@ impl<T: Clone, G> Ticket<T, G> {
         let Some(replays) = self.replays.upgrade() else {
             return;
         };
+
         let now = replays.clock.now();
         let mut table = replays.table.borrow_mut();
         if let Some(entry) = table.entries.get_mut(&self.key)
@@ -225,11 +243,12 @@ impl<T: Clone, G> Ticket<T, G> {
 }
 
 impl<T, G> Ticket<T, G> {
-    /// Forgets the request, so that it can be made anew.
+    /// Removes the entry, so that a retry runs the request again.
     pub(super) fn forget(&self) {
         let Some(replays) = self.replays.upgrade() else {
             return;
         };
+
         let mut table = replays.table.borrow_mut();
         let entry = table.entries.get(&self.key);
         if entry.is_some_and(|entry| entry.number == self.number)

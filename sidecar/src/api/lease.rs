@@ -1,4 +1,4 @@
-//! The verbs of a lease: `/v1/leases/{leaseId}` and the paths below it.
+//! Handlers for `/v1/leases/{leaseId}` and the paths below it.
 
 use std::{rc::Rc, time::Duration};
 
@@ -13,7 +13,7 @@ use super::{
 };
 use crate::engine::{EngineError, LeaseId};
 
-/// `GET`: the state of a lease and the time that is left.
+/// `GET`: returns the state of a lease and its remaining time.
 pub(super) fn show(api: &Api, id: &LeaseId) -> Verdict {
     let lease = api.engine.lease(id)?;
     Ok(Response::json(view::lease(
@@ -22,7 +22,7 @@ pub(super) fn show(api: &Api, id: &LeaseId) -> Verdict {
     )))
 }
 
-/// `POST …/renew`: extends a lease, with another ttl if one is named.
+/// `POST …/renew`: extends a lease, optionally with a new ttl.
 pub(super) fn renew(
     api: &Rc<Api>,
     id: LeaseId,
@@ -36,18 +36,22 @@ pub(super) fn renew(
             Ok(Response::json(view::lease(&lease, engine.clock().now())))
         })));
     };
+
     let work = |_| async move { Ok((engine.renew(&id, ttl).await?.lease_id, None)) };
     delivery::once(api, &once, work, Step::Run, |api, id, _| show(api, &id))
 }
 
-/// The query of a release.
+/// The query parameters of a release.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct How {
+    /// Whether to wait for the backend to confirm the release.
     confirm: Option<bool>,
+    /// Whether to mark a `once` run as done.
     done: Option<bool>,
 }
 
 impl How {
+    /// Parses a query string. Returns `None` if a parameter is unknown, repeated or not a boolean.
     pub(super) fn parse(query: &str) -> Option<Self> {
         let mut how = Self::default();
         for parameter in query.split('&') {
@@ -64,20 +68,25 @@ impl How {
     }
 }
 
-/// `DELETE`: releases a lease. A mark also confirms that it was held until now.
+/// `DELETE`: releases a lease. With `done=true` it first writes the run's mark, which also confirms
+/// that the lease was held until now.
 pub(super) fn release(
     api: &Rc<Api>,
     once: Option<RequestKey<'_>>,
     id: LeaseId,
     how: How,
 ) -> Result<Step, ApiError> {
-    let (confirm, is_done) = (how.confirm == Some(true), how.done == Some(true));
+    let confirm = how.confirm == Some(true);
+    let is_done = how.done == Some(true);
+
+    // A plain release often has nothing to wait for, and can then respond immediately.
     if once.is_none() && !is_done {
         let Some(sent) = api.engine.end(&id, confirm)? else {
             return Ok(Step::Done(Response::no_content()));
         };
         return Ok(no_content_after(sent));
     }
+
     let engine = api.engine.clone();
     let release = async move {
         if is_done {
@@ -89,6 +98,7 @@ pub(super) fn release(
     let Some(once) = once else {
         return Ok(no_content_after(release));
     };
+
     let work = |_| async move {
         release.await?;
         Ok((id, None))
@@ -105,7 +115,7 @@ fn no_content_after(work: impl Future<Output = Result<(), EngineError>> + 'stati
     }))
 }
 
-/// `GET …/events`: the changes of a lease as a stream.
+/// `GET …/events`: streams the events of a lease.
 pub(super) fn events(api: &Api, id: &LeaseId) -> Result<Step, ApiError> {
     let engine = &api.engine;
     let stream = Stream::Watch(engine.subscribe(id)?, engine.lease(id)?, engine.attach(id)?);

@@ -1,4 +1,4 @@
-//! The verbs that name a policy and acquire nothing.
+//! Handlers for the verbs that address a policy but do not acquire a lock.
 
 use std::rc::Rc;
 
@@ -14,7 +14,7 @@ use super::{
 };
 use crate::engine::Policy;
 
-/// `GET /v1/locks/{policy}/{key}`: the holders and waiters of a key.
+/// `GET /v1/locks/{policy}/{key}`: returns the holders and waiters of a key.
 pub(super) fn inspect(api: &Api, policy: Rc<Policy>, key: Key) -> Step {
     let engine = api.engine.clone();
     Step::Cancellable(Box::pin(async move {
@@ -24,16 +24,17 @@ pub(super) fn inspect(api: &Api, policy: Rc<Policy>, key: Key) -> Step {
     }))
 }
 
-/// `GET /v1/locks/{policy}`: the leases, holds and waiters of this sidecar.
+/// `GET /v1/locks/{policy}`: returns this sidecar's leases, holds and waiters.
 pub(super) fn overview(api: &Api, policy: &Policy) -> Step {
     Step::Done(Response::json(view::overview(&api.engine.overview(policy))))
 }
 
-/// `POST /v1/fences/{policy}/{key}`: compares a fencing token with the highest one that was seen.
+/// `POST /v1/fences/{policy}/{key}`: compares a fencing token with the highest one seen so far.
 pub(super) fn fence(api: &Api, policy: Rc<Policy>, key: Key, body: Body) -> Result<Step, ApiError> {
     let presented = body
         .fencing_token
         .ok_or_else(|| BodyError::missing("fencingToken"))?;
+
     let engine = api.engine.clone();
     Ok(Step::Run(Box::pin(async move {
         match engine.fence(&policy, &key, presented).await? {

@@ -1,4 +1,5 @@
-//! Leases that end with the process that asked for them.
+//! Watches the processes that leases are bound to, so that a lease is released when its process
+//! exits.
 
 use std::rc::Rc;
 
@@ -9,21 +10,24 @@ use tokio::io::{Interest, unix::AsyncFd};
 use super::error::ApiError;
 use crate::transport::Socket;
 
-/// The most leases that may be bound at a time, if the process may open so many files: each keeps one open.
+/// The maximum number of leases that can be bound to a process at a time. Each needs a file
+/// descriptor, so a low file limit reduces this number.
 const MAX_BOUND: usize = 4_096;
 
-/// Ready when the process has ended.
+/// A future that completes when the watched process exits.
 pub(super) type Ended = LocalBoxFuture<'static, ()>;
 
-/// The processes that are watched.
+/// Watches client processes, and limits the number of watches.
 #[derive(Debug)]
 pub(super) struct Processes {
     pub(super) max: usize,
+    /// Each active watch holds a clone, so the strong count is the number of watches plus one.
     watched: Rc<()>,
 }
 
 impl Processes {
-    /// Watches none. At most [`MAX_BOUND`], and an eighth of the files that this process may open.
+    /// Creates a watcher that allows [`MAX_BOUND_LEASES`] watches or an eighth of `file_limit`,
+    /// whichever is less.
     pub(super) fn new(files: usize) -> Self {
         Self {
             max: MAX_BOUND.min(files / 8),
@@ -31,8 +35,10 @@ impl Processes {
         }
     }
 
-    /// The end of the process that connected a socket. It is found by a file of the kernel that stands for this process,
-    /// also in another PID namespace, and never for a later process with the same number.
+    /// Returns a future that completes when the process at the other end of `socket` exits.
+    ///
+    /// The process is identified by a pidfd, which works across PID namespaces and never refers to
+    /// a later process that reuses the PID.
     pub(super) fn watch(&self, socket: &Socket) -> Result<Ended, ApiError> {
         let Socket::Right(socket) = socket else {
             return Err(ApiError::Bind(
@@ -42,6 +48,7 @@ impl Processes {
         if Rc::strong_count(&self.watched) > self.max {
             return Err(ApiError::Limit("bound_leases", self.max));
         }
+
         let file =
             pawl_peer::process(socket).map_err(|error| match Errno::from_io_error(&error) {
                 Some(Errno::NOPROTOOPT) => {
@@ -55,9 +62,11 @@ impl Processes {
         )]
         let file = AsyncFd::with_interest(file, Interest::READABLE)
             .map_err(|_| ApiError::Bind("cannot watch the process"))?;
+
         let watched = Rc::clone(&self.watched);
         let ended = async move {
-            // An error of the event loop would end the lease early; it has none for a file that is open.
+            // An error here would release the lease early, but the event loop reports none for an
+            // open file.
             let _ = file.readable().await;
             drop(watched);
         };

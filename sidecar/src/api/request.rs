@@ -1,9 +1,12 @@
-//! A request of HTTP/1.1, read from its raw bytes.
+//! A strict parser for HTTP/1.1 requests.
 //!
-//! HTTP parsers differ in what they tolerate, and attacks use these differences (request smuggling, DNS rebinding). So
-//! everything ambiguous is refused here, before anything acts on it: bare LF, control bytes, folded headers, two
-//! lengths, a length beside a coding, a foreign `Host`, a browser's `Origin`. [`Request::read`] is a pure function
-//! without state: it is called again when more bytes have arrived. Only a body in chunks costs an allocation.
+//! HTTP parsers differ in what they tolerate, and attacks such as request smuggling and DNS
+//! rebinding exploit that leniency. This parser therefore rejects anything ambiguous before it can
+//! have an effect: bare LF, control bytes, folded headers, two `Content-Length` headers,
+//! `Content-Length` together with `Transfer-Encoding`, a foreign `Host`, and a browser's `Origin`.
+//!
+//! [`Request::parse`] is a pure function that is simply called again when more bytes have arrived.
+//! It allocates only for a chunked body.
 //!
 //! Sources: RFC 9110, RFC 9112, the Fetch standard (`Sec-Fetch-*`).
 
@@ -18,60 +21,63 @@ mod reject;
 #[cfg(test)]
 mod tests;
 
-/// The most bytes of a head, from the request line to the empty line.
+/// The maximum size of a request head, from the request line to the empty line.
 pub const MAX_HEAD: usize = 16 * 1024;
-/// The most bytes of a request target.
+/// The maximum size of a request target (the path and the query).
 pub const MAX_TARGET: usize = 8 * 1024;
-/// The most header fields.
+/// The maximum number of header fields.
 const MAX_HEADERS: usize = 64;
-/// The most bytes of a body, chunk framing not counted. A call for 64 keys of the greatest length fits, with room for escapes.
+/// The maximum size of a body, excluding chunk framing. It fits 64 keys of the maximum length, with
+/// room for escapes.
 pub const MAX_BODY: usize = 32 * 1024;
 
-/// A whole and valid request.
+/// A complete and valid request, which borrows from the connection's buffer.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Request<'a> {
-    /// The method, as it was written. Any token.
+    /// The method, exactly as it was sent. It can be any HTTP token.
     pub method: &'a str,
-    /// The path, from its `/` to the query, as it was written.
+    /// The path from the leading `/` up to the query, not percent-decoded.
     pub path: &'a str,
-    /// The part after the `?`; empty without one.
+    /// The part after the `?`, or an empty string if there is none.
     pub query: &'a str,
     /// The header fields that the API reads.
     pub headers: Headers<'a>,
-    /// The body, without the framing of chunks.
+    /// The body, with any chunk framing removed.
     pub body: Cow<'a, [u8]>,
-    /// The form that its answer must have.
+    /// How the response to this request must be written.
     pub form: Form,
-    /// The number of its bytes on the connection.
+    /// The number of bytes that the request occupies on the connection.
     pub length: usize,
 }
 
-/// The form of an answer. The default is that for bytes that are no valid request.
+/// How a response must be written. The default applies when there is no valid request to respond
+/// to.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Form {
-    /// The method is HEAD: the answer has no body.
+    /// Whether the method is HEAD, in which case the response has no body.
     pub is_head: bool,
-    /// The version is HTTP/1.0: an event stream has no chunks, which the recipes rely on.
+    /// Whether the request uses HTTP/1.0, in which case an event stream is not chunked. The recipes
+    /// in the documentation rely on this.
     pub is_http10: bool,
-    /// Whether the connection goes on after the answer.
+    /// Whether the connection stays open after the response.
     pub keep_alive: bool,
 }
 
-/// The header fields that the API reads. Most may be there only once. Of `accept` and `tracestate` the first counts;
-/// two `traceparent` count as none.
+/// The header fields that the API reads. Most of them may appear only once. For `Accept` and
+/// `tracestate` the first occurrence wins, and a repeated `traceparent` is ignored.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Headers<'a> {
-    /// `Content-Type`.
+    /// `Content-Type`, which must be JSON if the request has a body.
     pub content_type: Option<&'a [u8]>,
-    /// `Accept`.
+    /// `Accept`, with which an acquire requests an event stream.
     pub accept: Option<&'a [u8]>,
-    /// `Authorization`.
+    /// `Authorization`, which carries the pod's bearer token.
     pub authorization: Option<&'a [u8]>,
-    /// `Idempotency-Key`.
+    /// `Idempotency-Key`, which makes a request safe to retry.
     pub idempotency_key: Option<&'a [u8]>,
-    /// `traceparent`.
+    /// `traceparent` of W3C Trace Context. The value is empty if the header was repeated.
     pub traceparent: Option<&'a [u8]>,
-    /// `tracestate`.
+    /// `tracestate` of W3C Trace Context.
     pub tracestate: Option<&'a [u8]>,
     host: Option<&'a [u8]>,
     content_length: Option<&'a [u8]>,
@@ -83,36 +89,43 @@ pub struct Headers<'a> {
 /// How much of a request has arrived.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Arrived<'a> {
-    /// All of it.
+    /// The whole request has arrived.
     Whole(Request<'a>),
-    /// The head of a caller that waits for `100 Continue` before it sends the body.
+    /// The head has arrived, and the caller is waiting for `100 Continue` before it sends the body.
     Expectation,
-    /// Any other beginning.
+    /// More bytes are needed.
     Partial,
 }
 
 impl<'a> Request<'a> {
-    /// Reads the request that `bytes` begin with. `port` is that of the listener; on a Unix socket any well-formed `Host` is
-    /// accepted, because no browser reaches it.
+    /// Parses the request at the start of `bytes`.
+    ///
+    /// `port` is the listener's port, or `None` on a Unix socket. A Unix socket accepts any
+    /// well-formed `Host`, because browsers cannot reach it.
     ///
     /// # Errors
-    /// [`Reject`] for the first fault, also before the request is complete.
+    /// Returns a [`RequestError`] for the first problem found, even if the request is still
+    /// incomplete.
     pub fn read(bytes: &'a [u8], port: Option<u16>) -> Result<Arrived<'a>, Reject> {
         // httparse would skip any number of empty lines.
         if matches!(bytes, [b'\r' | b'\n', ..]) {
             return Err(Reject::NotHttp);
         }
+
         let mut fields = [const { MaybeUninit::uninit() }; MAX_HEADERS];
         let mut head = httparse::Request::new(&mut []);
         let parsed = head
             .parse_with_uninit_headers(&bytes[..bytes.len().min(MAX_HEAD)], &mut fields)
             .map_err(|error| Reject::of_head(error, bytes))?;
+
+        // While the target is incomplete, everything after the method counts towards its limit.
         let unended = head
             .method
             .map_or(0, |method| bytes.len() - method.len() - 1);
         if head.path.map_or(unended, str::len) > MAX_TARGET {
             return Err(Reject::TargetTooLong);
         }
+
         let (Status::Complete(end), Some(method), Some(target)) = (parsed, head.method, head.path)
         else {
             let has_room = bytes.len() < MAX_HEAD;
@@ -120,6 +133,8 @@ impl<'a> Request<'a> {
                 .then_some(Arrived::Partial)
                 .ok_or(Reject::HeadTooLong);
         };
+
+        // The head has one line for each header, plus the request line and the empty line.
         check_line_ends(&bytes[..end], head.headers.len() + 2)?;
         let (path, query) = split_target(target)?;
         let mut headers = Headers::default();
@@ -127,6 +142,7 @@ impl<'a> Request<'a> {
             headers.take(field.name, field.value)?;
         }
         check_host(headers.host, port)?;
+
         let is_http10 = head.version == Some(0);
         let Some((body, length)) = headers.body(&bytes[end..], is_http10)? else {
             return Ok(
@@ -137,6 +153,7 @@ impl<'a> Request<'a> {
                 },
             );
         };
+
         Ok(Arrived::Whole(Self {
             method,
             path,
@@ -153,17 +170,20 @@ impl<'a> Request<'a> {
     }
 }
 
-/// A body, and the number of bytes that it takes on the connection. `None` while it is incomplete.
+/// A body and the number of bytes that it occupies on the connection, or `None` if it is
+/// incomplete.
 type Framed<'a> = Option<(Cow<'a, [u8]>, usize)>;
 
 impl<'a> Headers<'a> {
+    /// Validates one header field, and stores it if the API reads it.
     fn take(&mut self, name: &str, value: &'a [u8]) -> Result<(), Reject> {
         let is = |known: &str| name.eq_ignore_ascii_case(known);
         let once = |field: &mut Option<&'a [u8]>, name| match field.replace(value) {
             None => Ok(()),
             Some(_) => Err(Reject::Twice(name)),
         };
-        // The length is compared first, because most fields are none of these.
+
+        // Match on the length first, which cheaply skips the many headers that the API ignores.
         match name.len() {
             4 if is("host") => once(&mut self.host, "Host")?,
             6 if is("accept") => self.accept = self.accept.or(Some(value)),
@@ -177,7 +197,7 @@ impl<'a> Headers<'a> {
                 self.says_close |= value.split(|byte| *byte == b',').any(is_close);
             }
             10 if is("tracestate") => self.tracestate = self.tracestate.or(Some(value)),
-            // Two parents count as none (Trace Context, 3.2.1).
+            // A repeated `traceparent` is treated as absent (Trace Context, 3.2.1).
             11 if is("traceparent") => {
                 self.traceparent = Some(self.traceparent.map_or(value, |_| b""));
             }
@@ -197,15 +217,18 @@ impl<'a> Headers<'a> {
         Ok(())
     }
 
-    /// The body that `rest` begins with.
+    /// Parses the body at the start of `rest`, using the framing that the headers specify.
     fn body(&self, rest: &'a [u8], is_http10: bool) -> Result<Framed<'a>, Reject> {
         let problem = match (self.content_length, self.transfer_encoding) {
             (None, None) => return Ok(Some((Cow::Borrowed(&[]), 0))),
             (Some(digits), None) if !digits.is_empty() && digits.iter().all(u8::is_ascii_digit) => {
-                // A number beyond usize is beyond the limit, too.
-                let length = str::from_utf8(digits).unwrap_or_default().parse().ok();
-                let length = length.filter(|length| *length <= MAX_BODY);
-                let length = length.ok_or(Reject::BodyTooLarge)?;
+                // A number that overflows usize also exceeds the limit.
+                let length = str::from_utf8(digits)
+                    .unwrap_or_default()
+                    .parse()
+                    .ok()
+                    .filter(|length| *length <= MAX_BODY)
+                    .ok_or(Reject::BodyTooLarge)?;
                 return Ok(rest.get(..length).map(|body| (body.into(), length)));
             }
             (Some(_), None) => "Content-Length is not a number",
@@ -220,7 +243,8 @@ impl<'a> Headers<'a> {
     }
 }
 
-/// Checks that each of the lines that httparse has read ends with CR LF. It also accepts LF alone, but no CR elsewhere.
+/// Checks that all `lines` lines that httparse has parsed end with CR LF. httparse accepts a bare
+/// LF but no stray CR, so it is enough to count the CRs.
 #[expect(clippy::naive_bytecount, reason = "a head is short")]
 fn check_line_ends(bytes: &[u8], lines: usize) -> Result<(), Reject> {
     if bytes.iter().filter(|byte| **byte == b'\r').count() == lines {
@@ -229,24 +253,28 @@ fn check_line_ends(bytes: &[u8], lines: usize) -> Result<(), Reject> {
     Err(Reject::Malformed("a line ends with LF alone"))
 }
 
-/// Splits `/path?query`.
+/// Splits a request target into its path and its query.
 fn split_target(target: &str) -> Result<(&str, &str), Reject> {
-    Err(Reject::Malformed(if !target.starts_with('/') {
+    let problem = if !target.starts_with('/') {
         "the request target is not a path; write /v1/…, and call the sidecar without a proxy"
     } else if !target.is_ascii() || target.contains('#') {
         "the request target has a # or a byte that is not ASCII; percent-encode it"
     } else {
         return Ok(target.split_once('?').unwrap_or((target, "")));
-    }))
+    };
+    Err(Reject::Malformed(problem))
 }
 
-/// Checks that `Host` is `localhost`, `[::1]` or a loopback address of IPv4, with the listener's port or none. A browser that an
-/// attacker's DNS name led here sends that name.
+/// Checks that `Host` is `localhost`, `[::1]` or an IPv4 loopback address, with either the
+/// listener's port or no port. This defeats DNS rebinding, because the browser would send the
+/// attacker's host name.
 fn check_host(host: Option<&[u8]>, port: Option<u16>) -> Result<(), Reject> {
     let is_allowed = |byte: &u8| byte.is_ascii_alphanumeric() || b".:-_[]".contains(byte);
-    let host = host.filter(|host| !host.is_empty() && host.iter().all(is_allowed));
-    let host = host.and_then(|host| str::from_utf8(host).ok());
-    let host = host.ok_or(Reject::Malformed("Host is missing or malformed"))?;
+    let host = host
+        .filter(|host| !host.is_empty() && host.iter().all(is_allowed))
+        .and_then(|host| str::from_utf8(host).ok())
+        .ok_or(Reject::Malformed("Host is missing or malformed"))?;
+
     let (name, named_port) = match host.rsplit_once(':') {
         Some((name, digits)) if !digits.ends_with(']') => (name, digits.parse().ok()),
         _ => (host, port),

@@ -1,4 +1,4 @@
-//! The bytes of answers.
+//! Serializes HTTP responses.
 
 use std::{borrow::Cow, io::Write, rc::Rc};
 
@@ -6,19 +6,19 @@ use http::StatusCode;
 
 use super::{delivery::Delivery, request::Form};
 
-/// A whole answer.
+/// A complete, non-streaming response.
 #[derive(Debug)]
 pub(super) struct Response {
     pub(super) status: StatusCode,
-    /// The header lines besides those that all answers have, each with its CR LF.
+    /// The header lines in addition to those that all responses have, each terminated by CR LF.
     pub(super) headers: Cow<'static, str>,
     pub(super) body: Vec<u8>,
-    /// The grant that it delivers.
+    /// The grant that this response delivers, if any.
     pub(super) delivery: Option<Rc<Delivery>>,
 }
 
 impl Response {
-    /// 204.
+    /// Creates a `204 No Content` response.
     pub(super) const fn no_content() -> Self {
         Self {
             status: StatusCode::NO_CONTENT,
@@ -28,7 +28,7 @@ impl Response {
         }
     }
 
-    /// 200 with JSON.
+    /// Creates a `200 OK` response with a JSON body.
     pub(super) fn json(body: Vec<u8>) -> Self {
         Self {
             status: StatusCode::OK,
@@ -38,7 +38,7 @@ impl Response {
         }
     }
 
-    /// Appends the answer. `date` is the value of `Date`.
+    /// Appends the serialized response to `out`. `date` is the value of the Date header.
     pub(super) fn write(&self, out: &mut Vec<u8>, form: Form, date: &str) {
         begin(out, self.status, date);
         out.extend_from_slice(self.headers.as_bytes());
@@ -49,13 +49,14 @@ impl Response {
             out.extend_from_slice(b"connection: close\r\n");
         }
         out.extend_from_slice(b"\r\n");
+
         if !form.is_head {
             out.extend_from_slice(&self.body);
         }
     }
 }
 
-/// Appends the head of an event stream. It is the last answer of its connection.
+/// Appends the response head of an event stream. The connection closes when the stream ends.
 pub(super) fn write_stream_head(out: &mut Vec<u8>, form: Form, date: &str) {
     begin(out, StatusCode::OK, date);
     out.extend_from_slice(b"content-type: text/event-stream\r\nconnection: close\r\n");
@@ -65,7 +66,8 @@ pub(super) fn write_stream_head(out: &mut Vec<u8>, form: Form, date: &str) {
     out.extend_from_slice(b"\r\n");
 }
 
-/// Appends a piece of an event stream. An empty piece ends the stream.
+/// Appends a chunk of an event stream. An empty chunk ends the stream. HTTP/1.0 has no chunked
+/// coding, so there the data is written without framing.
 pub(super) fn write_piece(out: &mut Vec<u8>, form: Form, piece: &str) {
     if form.is_http10 {
         out.extend_from_slice(piece.as_bytes());
@@ -74,8 +76,8 @@ pub(super) fn write_piece(out: &mut Vec<u8>, form: Form, piece: &str) {
     }
 }
 
-/// Appends the status line and the common headers. Answers must not be cached, because they are true only for an
-/// instant.
+/// Appends the status line and the common headers. Responses must not be cached, because they are
+/// out of date almost immediately.
 fn begin(out: &mut Vec<u8>, status: StatusCode, date: &str) {
     let reason = status.canonical_reason().unwrap_or_default();
     let common = "\r\ncache-control: no-store\r\ndate: ";
@@ -93,7 +95,7 @@ fn begin(out: &mut Vec<u8>, status: StatusCode, date: &str) {
 }
 
 fn append(out: &mut Vec<u8>, text: std::fmt::Arguments<'_>) {
-    out.write_fmt(text).expect("a vector takes everything");
+    out.write_fmt(text).expect("writing to a Vec cannot fail");
 }
 
 #[cfg(test)]
@@ -136,6 +138,7 @@ mod tests {
             let mut out = Vec::new();
             write_piece(&mut out, form, "0123456789abcdef!");
             write_piece(&mut out, form, "");
+
             assert_eq!(out, expected.as_bytes());
         }
     }

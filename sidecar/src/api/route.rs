@@ -1,4 +1,4 @@
-//! The paths and verbs of the API.
+//! Maps request methods and paths to the API's verbs.
 
 use pawl_lock::{
     Key,
@@ -8,68 +8,73 @@ use pawl_lock::{
     },
 };
 
-/// A call of the API.
+/// An operation of the API, selected by a request's method and path.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Verb {
-    /// Acquire the key of the path.
+    /// Acquire the key in the path.
     Acquire,
-    /// Acquire the keys of the body.
+    /// Acquire all the keys in the body.
     AcquireSeveral,
-    /// Acquire the key of the path, unless its run is done.
+    /// Acquire the key in the path, unless its run has already been marked as done.
     Once,
-    /// Show the holders of a key.
+    /// Get the holders of a key.
     Inspect,
-    /// Show the leases, holds and waiters of a policy.
+    /// List the leases, holds and waiters of a policy.
     Overview,
-    /// Compare a fencing token.
+    /// Compare a fencing token with the highest one seen so far.
     Fence,
-    /// Show a lease.
+    /// Get the state of a lease.
     Show,
     /// Renew a lease.
     Renew,
     /// Release a lease.
     Release,
-    /// Follow the changes of a lease.
+    /// Stream the events of a lease.
     Events,
 }
 
-/// The route of a request.
+/// A request path that matched one of the API's patterns, split into its parts.
 #[derive(Clone, Copy, Debug)]
 pub struct Route<'a> {
-    /// The pattern of the path, for spans.
+    /// The pattern that matched, such as `/v1/locks/{policy}`. Spans use it instead of the path.
     pub pattern: &'static str,
-    /// The policy or the lease's handle, as it was written.
+    /// The policy name or the lease id, exactly as it appears in the path.
     pub name: &'a str,
-    /// The rest of the path. In a route with a key it is the key, as it was written: see [`key`].
+    /// The rest of the path. In routes that have a key, this is the percent-encoded key: see
+    /// [`decode_key`].
     pub key: &'a str,
-    /// The verb of the request's method, if the path has that method.
+    /// The verb that the request's method selects, or `None` if the path does not allow that
+    /// method.
     pub verb: Option<Verb>,
+    /// All methods that the path allows, each with its verb.
     verbs: &'static [(&'static str, Verb)],
 }
 
-/// The problem with a key in a path.
+/// Why the key in a path is invalid.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum PathKeyError {
-    /// It cannot be decoded.
+    /// The percent-encoding is invalid.
     #[error("{0}")]
     Percent(#[from] PercentError),
-    /// A slash that a program on the way may remove: two in a row, or one at either end.
+    /// The key has a slash that clients or proxies may remove: two in a row, or one at either end.
     #[error(
         "a slash that follows another, or begins or ends the key, is lost on some ways; write such slashes as %2F, or send the key in \"keys\" of a JSON body"
     )]
     Slash,
-    /// It is not a valid key after it is decoded.
+    /// The decoded string is not a valid key.
     #[error("{0}")]
     Name(#[from] InvalidName),
 }
 
 impl Verb {
-    /// The fields that its body may have.
+    /// Returns the fields that this verb accepts in the request body.
     pub fn fields(self) -> &'static [&'static str] {
+        // The first field is only for multi-key acquires, and the last one only for `once`.
         const ACQUIRE: &[&str] = &[
             "keys", "ttl", "wait", "owner", "mode", "renew", "maxHold", "minHold", "bind",
             "notice", "events", "keep",
         ];
+
         match self {
             Self::AcquireSeveral => &ACQUIRE[..ACQUIRE.len() - 1],
             Self::Acquire => &ACQUIRE[1..ACQUIRE.len() - 1],
@@ -82,13 +87,17 @@ impl Verb {
 }
 
 impl<'a> Route<'a> {
-    /// The route of a path; nothing for an unknown path.
+    /// Matches a path against the API's patterns. Returns `None` if the path is unknown.
     pub fn parse(method: &str, path: &'a str) -> Option<Self> {
         use Verb::{
             Acquire, AcquireSeveral, Events, Fence, Inspect, Once, Overview, Release, Renew, Show,
         };
+
         let mut segments = path.strip_prefix("/v1/")?.splitn(3, '/');
-        let (kind, name, rest) = (segments.next()?, segments.next()?, segments.next());
+        let kind = segments.next()?;
+        let name = segments.next()?;
+        let rest = segments.next();
+
         let (pattern, verbs): (_, &[_]) = match (kind, rest) {
             ("locks", None) => (
                 "/v1/locks/{policy}",
@@ -108,6 +117,7 @@ impl<'a> Route<'a> {
             ("leases", Some("events")) => ("/v1/leases/{leaseId}/events", &[("GET", Events)]),
             _ => return None,
         };
+
         let key = rest.unwrap_or_default();
         let verb = verbs.iter().find(|(known, _)| *known == method);
         Some(Self {
@@ -119,23 +129,25 @@ impl<'a> Route<'a> {
         })
     }
 
-    /// The methods of the route, as `Allow` names them.
+    /// Returns the route's methods, formatted for the `Allow` header.
     pub fn allow(self) -> String {
         let methods: Vec<&str> = self.verbs.iter().map(|(method, _)| *method).collect();
         methods.join(", ")
     }
 }
 
-/// Decodes a key from the rest of a path. Percent-encoding is removed once, and the result must be a valid key. Slashes
-/// that clients and proxies merge must be encoded.
+/// Decodes a key from the tail of a path. Percent-encoding is removed exactly once. Slashes that
+/// clients or proxies might merge must be encoded.
 ///
 /// # Errors
-/// [`PathKeyError`].
+/// Returns a [`PathKeyError`] if `path` has an empty segment, cannot be decoded, or does not decode
+/// to a valid key.
 pub fn key(path: &str) -> Result<Key, PathKeyError> {
     let is_whole = path.is_empty() || path.split('/').all(|segment| !segment.is_empty());
     if !is_whole {
         return Err(PathKeyError::Slash);
     }
+
     Ok(Key::try_new(&decode(path)?)?)
 }
 
@@ -159,6 +171,7 @@ mod tests {
             let found = (route.verb, route.name, route.key);
             assert_eq!(found, (Some(verb), name, key), "{path}");
         }
+
         for path in [
             "/v1/leases/7/",
             "/v1/leases/7/renew/",
@@ -197,6 +210,7 @@ mod tests {
                 "{path}"
             );
         }
+
         for wrong in [
             "",
             ".",
@@ -217,6 +231,7 @@ mod tests {
                 key(wrong)
             );
         }
+
         assert!(key(&"x".repeat(253)).is_ok());
         assert!(key(&"x".repeat(254)).is_err());
     }

@@ -1,26 +1,28 @@
-//! The work that is left for a request after its bytes were read.
+//! The work that remains after a request has been parsed and dispatched.
 
 use futures::future::LocalBoxFuture;
 
 use super::{acquire::Caller, error::ApiError, process::Ended, response::Response, stream::Stream};
 use crate::engine::WaiterHandle;
 
-/// The result of a verb.
+/// The result of a verb's handler.
 pub(super) type Verdict = Result<Response, ApiError>;
-/// Work that ends with an answer.
+
+/// A future that produces a response.
 pub(super) type Work = LocalBoxFuture<'static, Verdict>;
 
-/// The work that is left for a request. It refers to none of the request's bytes, so that a caller that waits keeps no
-/// buffer.
+/// What a connection must do next to complete a request. It does not borrow from the request, so a
+/// waiting caller does not tie up a buffer.
 pub(super) enum Step {
-    /// None.
+    /// Send this response immediately.
     Done(Response),
-    /// Wait for a lease, and bind it to the process whose end is given; ends when the caller leaves.
+    /// Wait for a lease and, if a process is given, bind the lease to it. Cancelled if the caller
+    /// disconnects.
     Acquire(WaiterHandle, Caller, Option<Ended>),
-    /// Wait for something else; ends when the caller leaves.
+    /// Await a future that is cancelled if the caller disconnects.
     Cancellable(Work),
-    /// Wait for something that goes on when the caller leaves.
+    /// Await a future that runs to completion even if the caller disconnects.
     Run(Work),
-    /// Answer with an event stream.
+    /// Respond with an event stream.
     Stream(Box<Stream>),
 }

@@ -1,4 +1,4 @@
-//! The trace of a request.
+//! Distributed tracing of requests.
 
 use http::{HeaderMap, HeaderValue, Method, StatusCode};
 use pawl_kit::telemetry::RequestTrace;
@@ -6,24 +6,29 @@ use tracing::{Span, level_filters::LevelFilter};
 
 use super::request::Request;
 
-/// The trace of a request. It is empty, and costs nothing, unless the caller sent one or spans are recorded.
+/// The trace of a request. It is empty and does not allocate unless the caller sent a `traceparent`
+/// or spans are being recorded.
 #[derive(Debug, Default)]
 pub(super) struct Trace(Option<Box<RequestTrace>>);
 
 impl Trace {
-    /// Begins the span of a request whose path has this pattern.
+    /// Starts the span of a request. `pattern` is the path pattern of its route.
     pub(super) fn begin(request: &Request<'_>, pattern: &'static str) -> Self {
-        let (parent, state) = (request.headers.traceparent, request.headers.tracestate);
-        // The span has the level `DEBUG`.
+        let parent = request.headers.traceparent;
+        let state = request.headers.tracestate;
+
+        // Request spans have the level `DEBUG`, so a less verbose filter records none.
         if parent.is_none() && LevelFilter::current() < LevelFilter::DEBUG {
             return Self(None);
         }
+
         let mut headers = HeaderMap::new();
         for (name, value) in [("traceparent", parent), ("tracestate", state)] {
             if let Some(Ok(value)) = value.map(HeaderValue::from_bytes) {
                 headers.insert(name, value);
             }
         }
+
         let method = Method::from_bytes(request.method.as_bytes()).unwrap_or_default();
         Self(Some(Box::new(RequestTrace::begin(
             &headers, &method, pattern,
@@ -36,7 +41,7 @@ impl Trace {
             .map_or_else(Span::none, |trace| trace.span().clone())
     }
 
-    /// `traceId` of a problem.
+    /// Returns the trace id, which error responses include as `traceId`.
     pub(super) fn id(&self) -> Option<impl std::fmt::Display> {
         self.0.as_ref()?.trace_id()
     }

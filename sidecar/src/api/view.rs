@@ -1,4 +1,4 @@
-//! The JSON of answers and events.
+//! Renders the JSON bodies of responses and events.
 
 use std::time::Duration;
 
@@ -9,7 +9,7 @@ use serde::Serialize;
 use super::error::loss_detail;
 use crate::engine::{HolderInfo, KeyGrant, KeyInfo, LeaseInfo, PolicyView};
 
-/// A granted lease as it is at `now`, for a caller whose request arrived at `asked`.
+/// Renders a granted lease as of `now`, for a request that was received at `received_at`.
 pub(super) fn grant(lease: &LeaseInfo, is_several: bool, asked: Instant, now: Instant) -> Vec<u8> {
     object(|json| {
         json.put("leaseId", lease.lease_id.to_text());
@@ -27,12 +27,13 @@ pub(super) fn grant(lease: &LeaseInfo, is_several: bool, asked: Instant, now: In
     })
 }
 
-/// The state of a lease at `now`.
+/// Renders the state of a lease as of `now`.
 pub(super) fn lease(lease: &LeaseInfo, now: Instant) -> Vec<u8> {
     let renew = match lease.renew {
         RenewMode::Auto => "auto",
         RenewMode::Manual => "manual",
     };
+
     object(|json| {
         json.put("policy", lease.policy.as_str());
         if let [only] = &lease.grants[..] {
@@ -52,7 +53,7 @@ pub(super) fn lease(lease: &LeaseInfo, now: Instant) -> Vec<u8> {
     })
 }
 
-/// The state of a key. The first holder's fields stand at the top, too.
+/// Renders the state of a key. The fields of the first holder are repeated at the top level.
 pub(super) fn key(policy: &PolicyName, key: &Key, info: &KeyInfo, now: WallTime) -> Vec<u8> {
     let put_holder = |json: &mut Object, holder: &HolderInfo| {
         json.put("owner", holder.owner.as_str());
@@ -62,6 +63,7 @@ pub(super) fn key(policy: &PolicyName, key: &Key, info: &KeyInfo, now: WallTime)
         json.put_some("heldForMs", holder.held_for.map(millis));
         json.put_some("expiresInMs", holder.expires_in.map(millis));
     };
+
     object(|json| {
         json.put("policy", policy.as_str());
         json.put("key", key.as_str());
@@ -76,7 +78,7 @@ pub(super) fn key(policy: &PolicyName, key: &Key, info: &KeyInfo, now: WallTime)
     })
 }
 
-/// The work of a sidecar under a policy.
+/// Renders this sidecar's leases, holds and waiters for one policy.
 pub(super) fn overview(view: &PolicyView) -> Vec<u8> {
     object(|json| {
         json.put("policy", view.name.as_str());
@@ -102,7 +104,7 @@ pub(super) fn overview(view: &PolicyView) -> Vec<u8> {
     })
 }
 
-/// The answer of a fence that accepted a token.
+/// Renders the response to a fence request whose token was accepted.
 pub(super) fn fenced(policy: &PolicyName, key: &Key, token: FencingToken) -> Vec<u8> {
     object(|json| {
         json.put("policy", policy.as_str());
@@ -112,17 +114,17 @@ pub(super) fn fenced(policy: &PolicyName, key: &Key, token: FencingToken) -> Vec
     })
 }
 
-/// The data of the event `queued`.
+/// Renders the data of a `queued` event. The position starts at 1.
 pub(super) fn queued(ahead: u32) -> Vec<u8> {
     object(|json| json.put("position", u64::from(ahead) + 1))
 }
 
-/// The data of the events `renewed` and `uncertain`.
+/// Renders the data of a `renewed` or `uncertain` event.
 pub(super) fn expiry(left: Duration, valid_until: WallTime) -> Vec<u8> {
     object(|json| put_expiry(json, left, valid_until))
 }
 
-/// The data of the event `lost`.
+/// Renders the data of a `lost` event.
 pub(super) fn loss(reason: LossReason) -> Vec<u8> {
     object(|json| {
         json.put("reason", reason.as_str());
@@ -130,7 +132,7 @@ pub(super) fn loss(reason: LossReason) -> Vec<u8> {
     })
 }
 
-/// Whole milliseconds, rounded down, so that the time that is left is never overstated.
+/// Converts to whole milliseconds. It rounds down, so that a remaining time is never overstated.
 pub(super) fn millis(time: Duration) -> u64 {
     u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
 }
@@ -149,9 +151,10 @@ fn put_expiry(json: &mut Object, left: Duration, valid_until: WallTime) {
     json.put("validUntil", valid_until);
 }
 
-/// An object that is being written, with its members in the order of the calls. Their names need no escapes.
+/// Writes JSON with object members in call order. Member names are not escaped.
 struct Object(Vec<u8>);
 
+/// Returns a JSON object whose members are written by `fill`.
 fn object(fill: impl FnOnce(&mut Object)) -> Vec<u8> {
     let mut json = Object(Vec::with_capacity(320));
     json.nest(*b"{}", fill);
@@ -161,7 +164,8 @@ fn object(fill: impl FnOnce(&mut Object)) -> Vec<u8> {
 impl Object {
     fn put(&mut self, name: &'static str, value: impl Serialize) {
         self.name(name);
-        serde_json::to_writer(&mut self.0, &value).expect("a vector takes every plain value");
+        serde_json::to_writer(&mut self.0, &value)
+            .expect("serializing a plain value to a Vec cannot fail");
     }
 
     fn put_some(&mut self, name: &'static str, value: Option<impl Serialize>) {
@@ -170,7 +174,7 @@ impl Object {
         }
     }
 
-    /// A list with an object for each item.
+    /// Writes an array member that contains one object for each item.
     fn put_list<T>(&mut self, name: &'static str, items: &[T], fill: impl Fn(&mut Self, &T)) {
         self.name(name);
         self.nest(*b"[]", |json| {
@@ -181,6 +185,7 @@ impl Object {
         });
     }
 
+    /// Encloses what `fill` writes in a pair of brackets or braces.
     fn nest(&mut self, [open, close]: [u8; 2], fill: impl FnOnce(&mut Self)) {
         self.0.push(open);
         fill(self);
@@ -194,6 +199,7 @@ impl Object {
         self.0.extend_from_slice(b"\":");
     }
 
+    /// Writes a comma, unless this is the first element of its object or array.
     fn separate(&mut self) {
         if !matches!(self.0.last(), Some(b'{' | b'[')) {
             self.0.push(b',');

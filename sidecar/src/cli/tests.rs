@@ -16,6 +16,7 @@ fn only_the_directory_of_policies_must_be_given() {
     assert_eq!(config.admin.to_string(), "0.0.0.0:4601");
     assert_eq!(config.drain_timeout, Duration::ZERO);
     assert_eq!(config.limits, Limits::default());
+
     let error = parse(&[]).unwrap_err();
     assert!(error.contains("--policies <DIR>"), "{error}");
 }
@@ -48,9 +49,10 @@ fn an_invalid_setting_is_named_with_its_remedy() {
         let args = [&["--policies", "/p"], &args[..]].concat();
         match parse(&args) {
             Err(error) => assert!(error.contains(expected), "{args:?}: {error}"),
-            Ok(_) => assert!(expected.is_empty(), "{args:?} was taken"),
+            Ok(_) => assert!(expected.is_empty(), "{args:?} was accepted"),
         }
     }
+
     let file = tempfile::NamedTempFile::new().unwrap();
     let error = parse(&["--policies", file.path().to_str().unwrap()]).unwrap_err();
     assert!(error.contains("is not a directory"), "{error}");
@@ -76,9 +78,11 @@ fn a_check_needs_no_other_flag_and_connects_only_when_asked() {
     let config = parse(&["--check", "/c"]).unwrap();
     assert_eq!(config.policies, PathBuf::from("/c"));
     assert_eq!(config.check, Some(Reach::Files));
+
     let config = parse(&["--check", "/c", "--connect", "--policies", "/p"]).unwrap();
     assert_eq!(config.policies, PathBuf::from("/c"));
     assert_eq!(config.check, Some(Reach::Backends));
+
     assert!(parse(&["--policies", "/p", "--connect"]).is_err());
 }
 
@@ -95,6 +99,8 @@ fn help_has_sections_and_examples_that_work() {
     ] {
         assert!(help.contains(part), "{part} in {help}");
     }
+
+    // The policy in the first example must be valid.
     let example = EXAMPLES
         .split_once("<<END\n")
         .unwrap()
@@ -114,6 +120,7 @@ fn help_has_sections_and_examples_that_work() {
 fn files_are_for_the_group_unless_they_are_shared() {
     let config = parse(&["--policies", "/p"]).unwrap();
     assert_eq!(config.audience, Audience::Group);
+
     let config = parse(&["--policies", "/p", "--shared-files"]).unwrap();
     assert_eq!(config.audience, Audience::Everyone);
 }

@@ -1,4 +1,4 @@
-//! The engine's errors, with everything that the answer to a caller needs.
+//! The engine's errors. Each one carries everything needed to build the response to the caller.
 
 use std::{sync::Arc, time::Duration};
 
@@ -7,111 +7,114 @@ use pawl_lock::{
     backend::{Holder, Mark},
 };
 
-/// Why a call of the engine failed.
+/// The error returned by the operations of the engine.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum EngineError {
-    /// No policy has this name. A policy whose file was removed is unknown at once, while its leases still live.
+    /// No policy has this name. A policy becomes unknown as soon as its file is removed, even
+    /// though its leases remain valid.
     #[error("this sidecar has no policy {name:?}")]
     UnknownPolicy {
-        /// The name in the call.
+        /// The name that the caller requested.
         name: String,
-        /// The policies that exist, sorted, at most [`super::MAX_LISTED`].
+        /// The names of the existing policies, sorted, and at most [`super::MAX_LISTED`].
         known: Vec<PolicyName>,
     },
-    /// `-` stands for the only policy, and there is none or more than one.
+    /// The caller used `-` to select the only policy, but there is not exactly one.
     #[error("\"-\" stands for the only policy, and there are {}", known.len())]
     AmbiguousPolicy {
-        /// The policies that exist, sorted, at most [`super::MAX_LISTED`].
+        /// The names of the existing policies, sorted, and at most [`super::MAX_LISTED`].
         known: Vec<PolicyName>,
     },
-    /// The policy cannot be served, because its file or its backend's configuration is wrong. Only a change of them
-    /// helps.
+    /// The policy cannot be served because its file or its backend's configuration is invalid.
+    /// Retries fail until that is fixed.
     #[error("the policy {policy} is refused ({reason}): {message}")]
     PolicyRefused {
-        /// Its name.
+        /// The name of the refused policy.
         policy: PolicyName,
-        /// A condition's reason in `CamelCase`, such as `SecretMissing`.
+        /// The reason for the status condition, in `CamelCase`, such as `SecretMissing`.
         reason: &'static str,
-        /// The problem and its remedy, in a sentence without secrets.
+        /// A sentence that describes the problem and how to fix it. It contains no secrets.
         message: String,
     },
-    /// The policy's leases are being drained because its backend changed. Nothing new is granted until that is done.
+    /// The policy's backend has changed, and the leases on the old one are being drained. No new
+    /// lease is granted until the drain is complete.
     #[error("the policy {policy} is changing its backend")]
     PolicyDraining {
-        /// Its name.
+        /// The name of the draining policy.
         policy: PolicyName,
     },
-    /// A field of the request lies outside of the policy's bounds.
+    /// A field of the request has a value that is not allowed.
     #[error("{field} {problem}")]
     Invalid {
-        /// The field, as the API names it.
+        /// The name of the field in the HTTP API.
         field: &'static str,
-        /// The problem with it.
+        /// Why the value was rejected.
         problem: FieldProblem,
     },
     /// The policy does not allow this key.
     #[error("the policy {policy} does not allow the key {key}; it allows {}", allowed.join(", "))]
     KeyNotAllowed {
-        /// The policy's name.
+        /// The name of the policy that rejected the key.
         policy: PolicyName,
-        /// The key.
+        /// The rejected key.
         key: Key,
-        /// The policy's patterns.
+        /// The key patterns that the policy allows.
         allowed: Vec<String>,
     },
-    /// The key is held, and the caller's time to wait has passed.
+    /// The key was still held when the caller's wait time ran out.
     #[error("the key {key} is held")]
     Held {
-        /// The key.
+        /// The key that could not be acquired.
         key: Key,
-        /// Its holder, if known.
+        /// The current holder, if known.
         holder: Option<Holder>,
-        /// When a retry makes sense at the latest, if known.
+        /// The longest delay that is worth waiting before a retry, if known.
         retry_after: Option<Duration>,
-        /// As [`pawl_lock::backend::Busy::is_overdue`].
+        /// See [`pawl_lock::backend::BusyInfo::is_overdue`].
         is_overdue: bool,
     },
-    /// The run that the key names is done.
+    /// The `once` run with this key has already completed.
     #[error("the run {key} is done; use another key for another run")]
     Done {
-        /// The key.
+        /// The key that identifies the run.
         key: Key,
-        /// Its mark.
+        /// The mark that the completed run left at the backend.
         mark: Mark,
     },
-    /// Shared holders can neither mark a run nor keep a key closed.
+    /// The caller combined the shared mode with `once` or `minHold`, which need an exclusive lease.
     #[error("once and minHold need the mode exclusive; leave out mode")]
     NotExclusive,
-    /// Only the lease of a run can be marked as done.
+    /// The caller tried to mark a run as done with a lease that was not acquired through `once`.
     #[error("done=true needs a lease from /v1/once; release this one without it")]
     NotOnce,
-    /// A limit is reached.
+    /// A limit of the policy or of the sidecar has been reached.
     #[error("{}: at most {most}", limit.as_str())]
     Limit {
-        /// The limit.
+        /// Which limit was reached.
         limit: Limit,
-        /// Its value.
+        /// The value of the limit.
         most: usize,
-        /// When a retry makes sense.
+        /// How long the caller should wait before it retries.
         retry_after: Duration,
     },
-    /// The backend failed. If the error's outcome is [`pawl_lock::backend::Outcome::Unknown`], the call is being
-    /// compensated.
+    /// A backend call failed. If its outcome is [`pawl_lock::backend::CallOutcome::Unknown`], the
+    /// engine undoes any effect of the call in the background.
     #[error("{error}")]
     Backend {
-        /// The backend's error.
+        /// The error of the failed call.
         error: Arc<BackendError>,
-        /// When a retry makes sense.
+        /// How long the caller should wait before it retries.
         retry_after: Duration,
     },
-    /// One of several keys was lost while others were waited for. All are released.
+    /// A key was lost before the lease reached its caller, typically while the acquire was waiting
+    /// for other keys. All keys are released.
     #[error("the key {key} was lost ({}) while other keys were waited for", reason.as_str())]
     LostWhileAcquiring {
-        /// The lost key.
+        /// The key that was lost.
         key: Key,
-        /// The reason of the loss.
+        /// Why the key was lost.
         reason: LossReason,
-        /// When a retry makes sense.
+        /// How long the caller should wait before it retries.
         retry_after: Duration,
     },
     /// The sidecar is shutting down.
@@ -122,84 +125,85 @@ pub enum EngineError {
         "this sidecar has no lease with this id: the sidecar has restarted, the lease ended long ago, or the id is wrong"
     )]
     UnknownLease,
-    /// The lease was lost. Final.
+    /// The lease was lost and cannot become valid again.
     #[error("the lease was lost: {}", reason.as_str())]
     Lost {
-        /// The reason.
+        /// Why the lease was lost.
         reason: LossReason,
     },
-    /// The lease was released before. Final.
+    /// The lease has already been released and cannot become valid again.
     #[error("the lease was released before")]
     Released,
-    /// A renewal failed at the backend.
+    /// A renewal failed at the backend. The lease remains valid until its current deadline.
     #[error("{error}; the lease lives on to its deadline")]
     NotRenewed {
-        /// The backend's error.
+        /// The error of the failed renewal.
         error: Arc<BackendError>,
-        /// When a retry makes sense.
+        /// How long the caller should wait before it retries.
         retry_after: Duration,
     },
-    /// The lease is released, but the backend has not answered yet whether it was held until then.
+    /// The lease is released, but the backend has not yet confirmed that it was held up to the
+    /// release.
     #[error("released, but the backend has not confirmed it yet: {error}")]
     Unconfirmed {
-        /// The backend's error.
+        /// The error of the release call.
         error: Arc<BackendError>,
     },
 }
 
-/// The problem with a field.
+/// The reason why the value of a request field is invalid.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum FieldProblem {
-    /// It is shorter than allowed.
-    #[error("is shorter than {}ms", least.as_millis())]
+    /// The duration is shorter than allowed.
+    #[error("is shorter than {}ms", min.as_millis())]
     TooShort {
-        /// The shortest.
-        least: Duration,
+        /// The shortest allowed duration.
+        min: Duration,
     },
-    /// It is longer than the policy allows.
-    #[error("is longer than {}ms", most.as_millis())]
+    /// The duration is longer than allowed.
+    #[error("is longer than {}ms", max.as_millis())]
     TooLong {
-        /// The longest.
-        most: Duration,
+        /// The longest allowed duration.
+        max: Duration,
     },
-    /// No key is named.
+    /// The list of keys is empty.
     #[error("is empty")]
     Empty,
-    /// Too many keys.
-    #[error("has more than {most} entries")]
+    /// The list contains too many keys.
+    #[error("has more than {max} entries")]
     TooMany {
-        /// The most that are allowed.
-        most: usize,
+        /// The maximum number of keys.
+        max: usize,
     },
-    /// A key is named twice.
+    /// The list contains the same key twice.
     #[error("names a key twice")]
     Duplicate,
-    /// A fencing token is larger than those of all grants.
+    /// The fencing token is larger than any token that could have been granted.
     #[error("is larger than every token that can have been granted")]
     NeverGranted,
 }
 
-/// A limit that can be reached.
+/// Identifies the limit that a request ran into.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub enum Limit {
-    /// `keys.maxHeld` of the policy: keys that this sidecar holds, or is about to.
+    /// The policy's `keys.maxHeld`, which counts the keys that this sidecar holds or waits for.
     MaxHeld,
-    /// `keys.maxWaiters` of the policy.
+    /// The policy's `keys.maxWaiters`.
     MaxWaiters,
-    /// `keys.maxMarks` of the policy.
+    /// The policy's `keys.maxMarks`.
     MaxMarks,
-    /// The sidecar's own bound on keys over all policies.
+    /// The sidecar's limit on keys across all policies.
     Keys,
-    /// The sidecar's own bound on leases over all policies.
+    /// The sidecar's limit on leases across all policies.
     Leases,
-    /// The sidecar's own bound on waiters over all policies.
+    /// The sidecar's limit on waiters across all policies.
     Waiters,
-    /// Renewals of one lease that are under way.
+    /// The limit on concurrent renewals of one lease.
     Renewals,
 }
 
 impl Limit {
-    /// The limit as answers and metrics name it.
+    /// Returns the name of the limit in responses and metrics.
     pub const fn as_str(self) -> &'static str {
         match self {
             Self::MaxHeld => "max_held",
@@ -213,7 +217,8 @@ impl Limit {
     }
 }
 
-/// When callers may ask again at a limit, or after a loss.
+/// The retry delay suggested to a caller that reached a limit, or lost a key while acquiring
+/// others.
 pub(super) const RETRY: Duration = Duration::from_secs(1);
 
 impl EngineError {
@@ -225,7 +230,7 @@ impl EngineError {
         }
     }
 
-    /// The value of the metric label `result`, for the error of an acquire.
+    /// Returns the value of the metric label `result` for an acquire that failed with this error.
     pub fn category(&self) -> &'static str {
         match self {
             Self::UnknownPolicy { .. } | Self::AmbiguousPolicy { .. } => "unknown_policy",

@@ -1,4 +1,4 @@
-//! Views of keys and policies. They never contain the secret handle of a lease.
+//! Read-only views of keys and policies. They never contain a lease id, because that is a secret.
 
 use std::time::Duration;
 
@@ -7,29 +7,32 @@ use pawl_lock::{FencingToken, Key, Owner, PolicyName, backend::Holder, lease::Lo
 /// The holders and waiters of a key.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct KeyInfo {
-    /// Its holders: none, one, or several in shared mode.
+    /// The current holders. There can be more than one only in shared mode.
     pub holders: Vec<HolderInfo>,
-    /// How many wait: callers if this sidecar holds the key, otherwise sidecars, as the backend counts them.
+    /// The number of waiters. If this sidecar holds the key, these are its local callers. Otherwise
+    /// they are the sidecars in the backend's queue.
     pub waiters: u32,
-    /// Whether this sidecar holds the key, with a lease or idle. Otherwise the view is the backend's, for display only.
+    /// Whether a lease of this sidecar holds the key. If not, the view comes from the backend and
+    /// is suitable for display only.
     pub is_local: bool,
-    /// Whether the view is certain: the key is free, or the holder's sidecar confirmed that it is in use.
+    /// Whether the view is certain: either the key is free, or the holder's sidecar has confirmed
+    /// that the key is in use.
     pub is_confirmed: bool,
 }
 
-/// A holder of a key.
+/// One holder of a key, at this sidecar or another.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct HolderInfo {
-    /// Its display name.
+    /// The holder's display name.
     pub owner: Owner,
-    /// Its mode.
+    /// Whether the key is held exclusively or shared.
     pub mode: LockMode,
-    /// Its fencing token. For a hold of another sidecar this is the token of the hold's first lease; later leases have
-    /// larger ones.
+    /// The holder's fencing token. For a hold of another sidecar, this is the token of the hold's
+    /// first lease, and later leases have larger ones.
     pub token: Option<FencingToken>,
-    /// How long it has held.
+    /// How long the holder has held the key, if known.
     pub held_for: Option<Duration>,
-    /// When it ends if it is not renewed.
+    /// The time until the holder loses the key unless it renews, if known.
     pub expires_in: Option<Duration>,
 }
 
@@ -45,53 +48,54 @@ impl From<Holder> for HolderInfo {
     }
 }
 
-/// The work of this sidecar under a policy. Each list has at most [`super::MAX_LISTED`] entries, sorted by key.
+/// The leases, keys and waiters that this sidecar has under one policy. Each list is sorted by key
+/// and has at most [`super::MAX_LISTED`] entries.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct PolicyView {
-    /// The policy.
+    /// The name of the policy.
     pub name: PolicyName,
     /// The backend's name, such as `redis`.
     pub backend: &'static str,
-    /// The leases, one row a key.
+    /// The active leases. A multi-key lease has one entry for each key.
     pub leases: Vec<LeaseRow>,
-    /// How many leases there are, including those that are not listed.
+    /// The total number of lease entries, including those that are not listed.
     pub lease_count: u64,
     /// The keys that this sidecar holds or waits for.
     pub keys: Vec<KeyRow>,
-    /// How many keys there are, including those that are not listed.
+    /// The total number of keys, including those that are not listed.
     pub key_count: u64,
-    /// How many callers wait.
+    /// The number of waiting callers.
     pub waiter_count: u64,
 }
 
-/// A key of a lease.
+/// One key of an active lease, as listed in a [`PolicyView`].
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct LeaseRow {
-    /// The key.
+    /// The leased key.
     pub key: Key,
-    /// The lease's owner.
+    /// The display name of the lease's owner.
     pub owner: Owner,
-    /// Its mode.
+    /// Whether the lease is exclusive or shared.
     pub mode: LockMode,
-    /// Its fencing token.
+    /// The lease's fencing token for this key.
     pub token: FencingToken,
-    /// Whether the backend is silent or failing.
+    /// Whether the backend is unresponsive or failing.
     pub is_uncertain: bool,
-    /// How long it has been held.
+    /// The time since the grant.
     pub held_for: Duration,
-    /// When it ends if nothing renews it.
+    /// The time until the lease expires unless it is renewed.
     pub expires_in: Duration,
 }
 
 /// A key that this sidecar holds or waits for.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct KeyRow {
-    /// The key.
+    /// The key that the other fields describe.
     pub key: Key,
-    /// Whether it is held at the backend, with or without leases.
+    /// Whether this sidecar holds the key at the backend, with or without leases.
     pub is_held: bool,
-    /// How many leases live in the hold.
+    /// The number of leases that the hold currently serves.
     pub leases: u32,
-    /// How many callers wait here.
+    /// The number of callers that wait for the key at this sidecar.
     pub waiters: u32,
 }

@@ -1,29 +1,33 @@
-//! The secret handle of a lease.
+//! The secret id of a lease.
 
 use std::fmt;
 
 use rand::Rng;
 
-/// 128 random bits that name a lease to its owner. Everyone who knows them can renew and release the lease, so they are
-/// never logged whole and never a label: `Debug` shows the first four digits, and only [`LeaseId::to_text`] shows them
-/// all.
+/// The secret id of a lease, which consists of 128 random bits.
+///
+/// Anyone who knows the id can renew and release the lease, so it is never logged in full or used
+/// as a metric label. `Debug` prints only the first four hexadecimal digits, and
+/// [`LeaseId::to_hex`] is the only way to get all of them.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
 pub struct LeaseId([u8; 16]);
 
 impl LeaseId {
-    /// How many characters the text has.
+    /// The length of an id in hexadecimal digits.
     pub const TEXT_LEN: usize = 32;
 
-    /// A new id from the thread's cryptographic generator.
+    /// Generates an id with the thread-local cryptographic random number generator.
     pub fn random() -> Self {
         let mut bytes = [0; 16];
         rand::rng().fill_bytes(&mut bytes);
         Self(bytes)
     }
 
-    /// Reads the 32 lower-case hexadecimal digits that [`LeaseId::to_text`] wrote; nothing for any other text.
+    /// Parses the output of [`LeaseId::to_hex`]. Returns `None` unless the input is exactly 32
+    /// lowercase hexadecimal digits.
     pub fn parse(text: &str) -> Option<Self> {
         let text: &[u8; Self::TEXT_LEN] = text.as_bytes().try_into().ok()?;
+
         let mut bytes = [0; 16];
         for (byte, pair) in bytes.iter_mut().zip(text.chunks_exact(2)) {
             *byte = digit(pair[0])? << 4 | digit(pair[1])?;
@@ -31,9 +35,11 @@ impl LeaseId {
         Some(Self(bytes))
     }
 
-    /// The whole secret, for its owner alone: 32 lower-case hexadecimal digits.
+    /// Returns the full id as 32 lowercase hexadecimal digits. The result is secret, and must be
+    /// sent only to the lease's owner.
     pub fn to_text(self) -> String {
         const DIGITS: &[u8; 16] = b"0123456789abcdef";
+
         let mut text = String::with_capacity(Self::TEXT_LEN);
         for byte in self.0 {
             text.push(char::from(DIGITS[usize::from(byte >> 4)]));
@@ -65,8 +71,10 @@ mod tests {
     fn the_text_is_read_back_and_anything_else_is_not() {
         let id = LeaseId::random();
         let text = id.to_text();
+
         assert_eq!(LeaseId::parse(&text), Some(id));
         assert_ne!(LeaseId::random(), id);
+
         for wrong in [
             "",
             &text[1..],
@@ -78,7 +86,7 @@ mod tests {
         assert_eq!(
             LeaseId::parse("éééééééééééééééé"),
             None,
-            "32 bytes, but no digits"
+            "32 bytes, but not hexadecimal digits"
         );
     }
 

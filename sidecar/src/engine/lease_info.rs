@@ -1,4 +1,4 @@
-//! The engine's answers about a lease.
+//! The information and events that the engine reports about a lease.
 
 use std::time::Duration;
 
@@ -11,73 +11,75 @@ use tokio::sync::watch;
 
 use super::LeaseId;
 
-/// A key of a lease and the token for the resource that it guards.
+/// One key of a lease, with the fencing token to present to the resource that the key guards.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct KeyGrant {
-    /// The key.
+    /// The granted key.
     pub key: Key,
-    /// Its fencing token.
+    /// The fencing token of this grant.
     pub token: FencingToken,
 }
 
-/// A lease over one key or several that is alive, computed against its deadline at the instant of the answer.
+/// A snapshot of an active lease over one or more keys. The lease was checked against its deadline
+/// when the snapshot was taken.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct LeaseInfo {
-    /// Its secret handle.
+    /// The secret id with which the owner renews and releases the lease.
     pub lease_id: LeaseId,
-    /// The policy.
+    /// The policy that granted the lease.
     pub policy: PolicyName,
-    /// Each key with its token, in the order of the keys' bytes; at least one.
+    /// The keys with their tokens, sorted bytewise by key. Never empty.
     pub grants: Vec<KeyGrant>,
-    /// Its owner.
+    /// The display name of the owner.
     pub owner: Owner,
-    /// Its mode.
+    /// Whether the lease is exclusive or shared.
     pub mode: LockMode,
-    /// The side that renews it.
+    /// Whether the sidecar or the owner renews the lease.
     pub renew: RenewMode,
-    /// Its time to live.
+    /// How long the lease lasts without a renewal.
     pub ttl: Ttl,
-    /// Whether the backend is silent or failing for any of its keys.
+    /// Whether the backend is unresponsive or failing for any of the keys.
     pub is_uncertain: bool,
-    /// When it ends if nothing renews it: the earliest deadline of its keys.
+    /// When the lease expires unless it is renewed. This is the earliest deadline of its keys.
     pub deadline: Deadline,
-    /// The deadline as a time of day.
+    /// The deadline in wall-clock time.
     pub valid_until: WallTime,
-    /// The time of day of the grant.
+    /// The wall-clock time of the grant.
     pub granted_at: WallTime,
     /// The time since the grant.
     pub held_for: Duration,
 }
 
-/// A change of a lease, as a stream shows it.
+/// A change in the state of a lease, as reported on a stream.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum LeaseEvent {
-    /// The deadline moved, and the backend answers (again).
+    /// The deadline was extended, and the backend is responding.
     Renewed {
         /// The new deadline.
         deadline: Deadline,
     },
-    /// The backend is silent or failing; the lease is valid until this deadline.
+    /// The backend is unresponsive or failing, so the lease may not be renewed in time.
     Uncertain {
-        /// The deadline.
+        /// The deadline until which the lease remains valid.
         deadline: Deadline,
     },
-    /// It is lost. The last event.
+    /// The lease was lost. No further events follow.
     Lost {
-        /// The reason.
+        /// Why the lease was lost.
         reason: LossReason,
     },
-    /// Its owner released it. The last event.
+    /// The owner released the lease. No further events follow.
     Released,
 }
 
-/// A subscription to the changes of one lease. It is bounded: a slow reader gets only the latest change, and always the
-/// last one.
+/// A subscription to the events of one lease. Only the latest event is buffered, so a slow reader
+/// may skip events, but it always receives the final one.
 #[derive(Debug)]
 pub struct LeaseEvents(pub(super) watch::Receiver<Option<LeaseEvent>>);
 
 impl LeaseEvents {
-    /// The next change; nothing after the last one, because the sender ends with the lease. Cancel safe.
+    /// Waits for the next event. Returns `None` after the final event, because the sender is
+    /// dropped with the lease. This method is cancel safe.
     pub async fn next(&mut self) -> Option<LeaseEvent> {
         self.0.changed().await.ok()?;
         *self.0.borrow_and_update()

@@ -1,4 +1,4 @@
-//! The operations of the [`Engine`](super::Engine), one file for each.
+//! The methods of the [`Engine`](super::Engine), grouped by operation.
 
 pub(super) mod acquire;
 pub(super) mod apply_policy;

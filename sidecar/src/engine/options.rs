@@ -1,4 +1,4 @@
-//! The options of an acquire.
+//! The keys and options of an acquire, and their validation.
 
 use std::time::Duration;
 
@@ -9,36 +9,42 @@ use pawl_lock::{
 
 use super::{EngineError, FieldProblem, state::policy_backend::PolicyBackend};
 
-/// The most keys that one acquire may name.
+/// The maximum number of keys in one acquire.
 pub const MAX_KEYS: usize = 64;
 
-/// The options of an acquire. The policy decides about those that are not set.
+/// The options of an acquire. Options that are not set take their defaults from the policy.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct AcquireOptions {
-    /// Time to live; default `lease.ttl`, at least the backend's shortest, at most `lease.maxTtl`.
+    /// The lease's ttl. Defaults to `lease.ttl`, and must be between the backend's minimum and
+    /// `lease.maxTtl`.
     pub ttl: Option<Duration>,
-    /// How long it may queue; default `acquire.wait`, at most `acquire.maxWait` unless it is `attached`. Zero is a try.
-    /// The time is for all keys together.
+    /// How long the caller may wait for all keys together. Zero makes the acquire a try-lock.
+    /// Defaults to `acquire.wait`, and must not exceed `acquire.maxWait` unless `is_attached` is
+    /// set.
     pub wait: Option<Duration>,
-    /// The owner's display name; default the sidecar's identity.
+    /// The owner's display name. Defaults to the sidecar's identity.
     pub owner: Option<Owner>,
-    /// Exclusive or shared.
+    /// Whether the lease is exclusive or shared.
     pub mode: LockMode,
-    /// The side that renews the lease; default `lease.renew`.
+    /// Whether the sidecar or the owner renews the lease. Defaults to `lease.renew`.
     pub renew: Option<RenewMode>,
-    /// The hard cap on the lease's life; default and most `lease.maxHold`, if the policy has one.
+    /// The maximum lifetime of the lease, including renewals. If the policy sets `lease.maxHold`,
+    /// that is both the default and the upper limit.
     pub max_hold: Option<Duration>,
-    /// How long after the grant the key stays closed, also after a release; default `lease.minHold`, at most `lease.maxTtl`. It
-    /// raises the ttl, so that the key also stays closed if the sidecar dies.
+    /// How long the key stays closed after the grant, even if the lease is released earlier.
+    /// Defaults to `lease.minHold`, and must not exceed `lease.maxTtl`. The ttl is raised to at
+    /// least this value, so that the key also stays closed if the sidecar dies.
     pub min_hold: Option<Duration>,
-    /// Set if the key names a run that must happen once: how long its mark counts, from a second to 30 days.
+    /// Makes this the acquire of a `once` run, and sets how long the run's mark stays valid. Must
+    /// be between one second and 30 days.
     pub keep: Option<Duration>,
-    /// Whether the caller's open stream shows the owner's life from the grant on. Such a lease has no idle limit, so
-    /// the stream must release it when it ends ([`super::Engine::give_up`]).
+    /// Whether the caller keeps a stream open after the grant, which proves that the owner is
+    /// alive. Such a lease has no idle limit, so the stream must call
+    /// [`super::Engine::release_now`] when it closes.
     pub attached: bool,
 }
 
-/// The times of an acquire, within the bounds of its policy.
+/// The durations of an acquire, after the policy's defaults and limits have been applied.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Times {
     pub(super) ttl: Ttl,
@@ -48,21 +54,25 @@ pub(crate) struct Times {
 }
 
 impl AcquireOptions {
-    /// Checks the options against the policy, and fills in its defaults.
+    /// Validates the durations against the policy, and fills in the policy's defaults.
     pub(super) fn times(&self, service: &PolicyBackend) -> Result<Times, EngineError> {
         let settings = service.settings.borrow();
         let ttl = self
             .ttl
             .map_or(Ok(settings.ttl), |ttl| check_ttl(ttl, service))?;
+
         let wait = self.wait.unwrap_or(settings.wait);
-        // The open connection limits the wait of a stream, and asking again would lose the place.
+        // A streaming acquire may wait longer: its open connection bounds the wait, and a retry
+        // would lose its position in the queue.
         if !self.attached {
             within("wait", wait, Duration::ZERO, settings.max_wait)?;
         }
+
         let max_hold = match self.max_hold {
             Some(cap) => within("maxHold", cap, Ttl::MIN.as_duration(), settings.max_hold)?,
             None => settings.max_hold,
         };
+
         let min_hold = match (self.mode, self.min_hold) {
             (LockMode::Exclusive, None) => settings.min_hold,
             (LockMode::Exclusive, Some(time)) => within(
@@ -74,6 +84,7 @@ impl AcquireOptions {
             (LockMode::Shared, None) if self.keep.is_none() => Duration::ZERO,
             (LockMode::Shared, _) => return Err(EngineError::NotExclusive),
         };
+
         Ok(Times {
             ttl: ttl.max(Ttl::nearest(min_hold)),
             wait,
@@ -83,13 +94,13 @@ impl AcquireOptions {
     }
 }
 
-/// The keys of an acquire: one, or several that are taken all or none.
+/// The keys of an acquire. Either all of them are granted or none.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Keys {
-    /// One key, without an allocation.
+    /// A single key, stored without allocating a list.
     One(Key),
-    /// One to [`MAX_KEYS`] different keys. They are taken in the order of their bytes, so that two callers that name
-    /// them in opposite orders cannot wait for each other.
+    /// Between one and [`MAX_KEYS`] distinct keys. They are acquired in bytewise order, so that two
+    /// callers that list them in opposite orders cannot deadlock.
     Several(Vec<Key>),
 }
 
@@ -105,50 +116,57 @@ impl From<Vec<Key>> for Keys {
     }
 }
 
-/// Checks a ttl of a caller against the policy's bounds and the backend's shortest ttl.
+/// Validates a requested ttl against the policy's maximum and the backend's minimum. The policy's
+/// default ttl is allowed even if it is below that minimum.
 pub(super) fn check_ttl(ttl: Duration, service: &PolicyBackend) -> Result<Ttl, EngineError> {
     let settings = service.settings.borrow();
     let floor = service.backend.profile.min_ttl.max(Ttl::MIN);
     let least = floor.min(settings.ttl).as_duration();
+
     let ttl = within("ttl", ttl, least, settings.max_ttl.as_duration())?;
     Ok(Ttl::nearest(ttl))
 }
 
-/// Checks that the time in a field lies within its bounds.
+/// Returns `value` if it is within `min..=max`, and otherwise an error that names `field`.
 pub(super) fn within(
     field: &'static str,
-    time: Duration,
-    least: Duration,
-    most: Duration,
+    value: Duration,
+    min: Duration,
+    max: Duration,
 ) -> Result<Duration, EngineError> {
-    let problem = if time > most {
-        FieldProblem::TooLong { most }
-    } else if time < least {
-        FieldProblem::TooShort { least }
+    let problem = if value > max {
+        FieldProblem::TooLong { max }
+    } else if value < min {
+        FieldProblem::TooShort { min }
     } else {
-        return Ok(time);
+        return Ok(value);
     };
+
     Err(EngineError::Invalid { field, problem })
 }
 
 impl Keys {
-    /// The keys in the order in which they are taken, in reverse: the first one apart, the next one last.
+    /// Validates and sorts the keys. Returns the first key to acquire, and the remaining keys in
+    /// reverse order, so that `pop` yields the next one.
     pub(super) fn in_reverse(self) -> Result<(Key, Vec<Key>), EngineError> {
         let invalid = |problem| EngineError::Invalid {
             field: "keys",
             problem,
         };
+
         let mut keys = match self {
             Self::One(key) => return Ok((key, Vec::new())),
             Self::Several(keys) => keys,
         };
         if keys.len() > MAX_KEYS {
-            return Err(invalid(FieldProblem::TooMany { most: MAX_KEYS }));
+            return Err(invalid(FieldProblem::TooMany { max: MAX_KEYS }));
         }
+
         keys.sort_unstable_by(|a, b| b.cmp(a));
         if keys.windows(2).any(|pair| pair[0] == pair[1]) {
             return Err(invalid(FieldProblem::Duplicate));
         }
+
         match keys.pop() {
             Some(first) => Ok((first, keys)),
             None => Err(invalid(FieldProblem::Empty)),

@@ -1,4 +1,5 @@
-//! A policy as the engine needs it, without YAML, Kubernetes or a driver.
+//! The settings of a policy in the form that the engine uses, independent of YAML, Kubernetes and
+//! backend drivers.
 
 use std::{fmt, sync::Arc, time::Duration};
 
@@ -8,67 +9,70 @@ use pawl_lock::{Backend, Key, Namespace, PolicyName, Ttl, lease::RenewMode, slot
 
 use super::EngineError;
 
-/// The settings of one policy.
+/// The settings of one policy, with all defaults filled in.
 #[derive(Clone, PartialEq, Debug)]
 pub struct PolicySettings {
-    /// Its name, unique in the sidecar.
+    /// The policy's name, which is unique within the sidecar.
     pub name: PolicyName,
-    /// Its namespace.
+    /// The Kubernetes namespace of the policy.
     pub namespace: Namespace,
-    /// The terms of its slots.
+    /// The configuration that all slots of the policy share.
     pub terms: Arc<SlotConfig>,
-    /// The policy's purpose. A sidecar that ends releases leases only if it is `Efficiency`.
+    /// The policy's purpose. A sidecar that shuts down may release active leases only if this is
+    /// `Efficiency`.
     pub purpose: pawl_crds::Purpose,
-    /// A lease's ttl when the caller sets none.
+    /// The default ttl of a lease.
     pub ttl: Ttl,
-    /// The longest ttl that a caller may name.
+    /// The maximum ttl that a caller may request.
     pub max_ttl: Ttl,
-    /// The side that renews a lease when the caller does not set it.
+    /// Whether the sidecar or the owner renews a lease by default.
     pub renew: RenewMode,
-    /// The cap on a lease's whole life; [`Duration::MAX`] for none.
+    /// The maximum lifetime of a lease, or [`Duration::MAX`] if there is no limit.
     pub max_hold: Duration,
-    /// The `minHold` of an exclusive lease when the caller sets none.
+    /// The default `minHold` of an exclusive lease.
     pub min_hold: Duration,
-    /// How long an acquire queues when the caller does not set it.
+    /// How long an acquire waits by default.
     pub wait: Duration,
-    /// The longest time that a caller may ask to queue.
+    /// The maximum wait time that a caller may request.
     pub max_wait: Duration,
-    /// The patterns of the keys that may be locked.
+    /// A key may be locked only if it matches one of these patterns.
     pub allow: Vec<KeyPattern>,
-    /// Keys that may be held or waited for at a time.
+    /// The maximum number of keys that are held or waited for at the same time.
     pub max_held: u32,
-    /// Callers that may wait at a time.
+    /// The maximum number of waiting callers.
     pub max_waiters: u32,
-    /// Marks that this sidecar has written and that may count at a time.
+    /// The maximum number of unexpired marks written by this sidecar.
     pub max_marks: u32,
     /// Whether callers must send the pod's bearer token.
     pub requires_token: bool,
-    /// The backend that keeps the locks. A change of it is a change of backend.
+    /// The backend that stores the locks. Changing anything here except the ttls switches the
+    /// policy to a new backend.
     pub backend: BackendConfig,
-    /// The origin of the settings, for `/status`.
+    /// The file that the settings were read from, as reported by `/status`.
     pub origin: Origin,
 }
 
-/// A backend's configuration.
+/// Everything that is needed to open the backend of a policy.
 #[derive(Clone, PartialEq, Debug)]
 pub struct BackendConfig {
     /// The name of the policy, which is also the name of its directory of secrets.
     pub policy: PolicyName,
     /// The namespace of the policy.
     pub namespace: Namespace,
-    /// Its spec in the policy.
+    /// The `backend` section of the policy's spec.
     pub spec: pawl_crds::Backend,
-    /// The scope that keeps its keys apart from those of other policies.
+    /// The scope that separates this policy's keys from those of other policies.
     pub scope: Scope,
-    /// The policy's `lease.ttl`, for backends whose own time limits follow from it.
+    /// The policy's `lease.ttl`. Some backends derive their own timeouts from it.
     pub ttl: Ttl,
-    /// The policy's `lease.maxTtl`. A server that lost its data may take part again after this time.
+    /// The policy's `lease.maxTtl`. A server that has lost its data may grant locks again after
+    /// this time.
     pub max_ttl: Ttl,
 }
 
 impl BackendConfig {
-    /// Whether a backend that was opened with `self` can serve `other`. Times do not matter, because a backend takes
-    /// new ones while leases run ([`Backend::set_ttls`]).
+    /// Returns whether a backend that was opened with `self` can also serve `other`. The ttls are
+    /// ignored, because they can be changed on an open backend with [`Backend::set_ttls`].
     pub(super) fn serves(&self, other: &Self) -> bool {
         let Self {
             policy,
@@ -78,6 +82,7 @@ impl BackendConfig {
             ttl: _,
             max_ttl: _,
         } = self;
+
         *policy == other.policy
             && *namespace == other.namespace
             && *spec == other.spec
@@ -85,7 +90,7 @@ impl BackendConfig {
     }
 }
 
-/// The origin of a policy.
+/// The file and the version of the document that a policy was read from.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Origin {
     /// The file's name.
@@ -94,7 +99,7 @@ pub struct Origin {
     pub generation: Option<i64>,
     /// `metadata.resourceVersion`, if the document has it.
     pub resource_version: Option<String>,
-    /// The SHA-256 of the file, in hexadecimal digits.
+    /// The SHA-256 hash of the file, in hexadecimal.
     pub hash: String,
 }
 
@@ -104,6 +109,7 @@ impl PolicySettings {
         if self.allow.iter().any(|allow| allow.matches(key.as_str())) {
             return Ok(());
         }
+
         Err(EngineError::KeyNotAllowed {
             policy: self.name.clone(),
             key: key.clone(),
@@ -112,21 +118,24 @@ impl PolicySettings {
     }
 }
 
-/// Opens backends. It is the engine's only way to them, so that tests can bring their own.
+/// Opens backends. The engine gets all of its backends through this trait, so tests can substitute
+/// their own.
 pub trait Opener: fmt::Debug {
-    /// Opens a backend without waiting for its server: calls fail while the server is down, but not this.
+    /// Opens a backend without waiting for its server. This succeeds even while the server is down,
+    /// in which case later calls fail.
     ///
     /// # Errors
-    /// [`OpenError`] where only a change of the policy or of this program helps.
+    /// Returns [`OpenError`] if the backend cannot work without a change to the policy or to this
+    /// program.
     fn open(&self, config: &BackendConfig) -> Result<Arc<dyn Backend>, OpenError>;
 }
 
-/// Why a backend cannot be opened.
+/// The error returned when a backend cannot be opened.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("{reason}: {message}")]
 pub struct OpenError {
-    /// A condition's reason in `CamelCase`.
+    /// The reason for the status condition, in `CamelCase`.
     pub reason: &'static str,
-    /// The problem and its remedy, in a sentence without secrets.
+    /// A sentence that describes the problem and how to fix it. It contains no secrets.
     pub message: String,
 }

@@ -1,25 +1,25 @@
-//! The options of the engine's end.
+//! The options that control how the engine shuts down.
 
 use std::time::Duration;
 
-/// How long leases live on after SIGTERM before [`OnTerm::Release`] releases any.
+/// The minimum time between SIGTERM and the first release under [`OnTerm::Release`].
 ///
-/// SIGTERM does not prove that the application has ended. Once a pod's grace period is over, the kubelet signals the
-/// sidecar while the application may still run, and kills both 2 s later. This is longer, so that the sidecar of such a
-/// pod releases nothing.
+/// SIGTERM does not prove that the application has exited. When a pod's grace period runs out, the
+/// kubelet signals the sidecar while the application may still be running, and kills both 2 s
+/// later. This delay is longer than those 2 s, so the sidecar of such a pod releases nothing.
 const RELEASE_AFTER: Duration = Duration::from_secs(3);
 
-/// How an engine ends. By default no lease lives on, and all lapse.
+/// Controls how the engine shuts down. The default is [`OnTerm::Lapse`] without a grace period.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct ShutdownOptions {
-    /// How long leases live on after the drain began.
+    /// How long leases stay active after the drain begins.
     pub(super) grace: Duration,
-    /// The fate of the leases that are left then.
+    /// What happens to the leases that remain after the grace period.
     pub(super) on_term: OnTerm,
 }
 
 impl ShutdownOptions {
-    /// An end with this grace, or with one of 3 s if that is longer and leases are to be released.
+    /// Creates the options. With [`OnTerm::Release`], the grace period is raised to at least 3 s.
     pub fn new(grace: Duration, on_term: OnTerm) -> Self {
         let grace = match on_term {
             OnTerm::Lapse => grace,
@@ -28,21 +28,23 @@ impl ShutdownOptions {
         Self { grace, on_term }
     }
 
-    /// How long leases live on after the drain began.
+    /// Returns how long leases stay active after the drain begins.
     pub fn grace(&self) -> Duration {
         self.grace
     }
 }
 
-/// The fate of the leases that are left when the process ends.
+/// What happens to the leases that are still active when the sidecar exits.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, clap::ValueEnum)]
 pub enum OnTerm {
-    /// Their applications may live on, so they stay valid until the time that their owners were answered. A lease on a
-    /// stream gets the event `lost` and is released; any other expires at the backend.
+    /// Assume that the applications are still running, so each lease stays valid until its reported
+    /// expiry. A lease with an open stream receives the event `lost` and is released. All other
+    /// leases expire at the backend.
     #[default]
     Lapse,
-    /// Their applications have probably ended, as in a pod that is deleted. Leases of policies for `Efficiency` are
-    /// released. A lease lapses if its policy is for `Correctness`, or if its owner is known to live: the connection on
-    /// which it was granted is still open, or the process that it is bound to still runs.
+    /// Assume that the applications have exited, as when a pod is deleted, and release the leases
+    /// of `Efficiency` policies. A lease still lapses if its policy is for `Correctness` or if its
+    /// owner is known to be alive, which means that the connection it was granted on is still open
+    /// or the process it is bound to is still running.
     Release,
 }

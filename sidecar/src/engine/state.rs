@@ -1,7 +1,9 @@
-//! The engine's state: three owners ([`Waiters`], [`Leases`], [`Slots`]), each with the counts of its own.
+//! The engine's state. Its core is three tables, [`WaiterTable`], [`LeaseTable`] and [`SlotTable`],
+//! each of which maintains its own counters.
 //!
-//! The owners know nothing of each other. The files beside this one, one a concern, carry out what concerns several of
-//! them, and [`EngineState::settle`] gives the slots their events.
+//! The tables do not refer to each other. Logic that spans several of them lives in
+//! [`operations`](super::operations) and [`driver`](super::driver), and [`EngineState::settle`]
+//! delivers the queued events to the slots.
 
 use std::{collections::BTreeMap, rc::Rc, sync::Arc};
 
@@ -30,11 +32,12 @@ pub(super) mod slots;
 pub(super) mod timers;
 pub(super) mod waiters;
 
-/// The engine's state. Methods take `now`, which their caller read from the clock after its last wait.
+/// All mutable state of the engine. Methods that need the time take a `now`, which the caller must
+/// have read from the clock after its last await.
 #[derive(Debug)]
 pub(crate) struct EngineState {
     pub(crate) clock: Clock,
-    /// The owner of leases whose caller names none.
+    /// The default owner of a lease.
     pub(crate) identity: Owner,
     pub(crate) limits: Limits,
     pub(crate) policies: BTreeMap<PolicyName, Rc<Policy>>,
@@ -43,24 +46,27 @@ pub(crate) struct EngineState {
     pub(crate) slots: Slots,
     pub(crate) timers: Timers,
     pub(crate) calls: Calls,
-    /// For each lease that is bound to a process: the lease when the process exits, or `None` if the lease ends first.
+    /// One future for each lease that is bound to a process. It resolves to the lease's id when the
+    /// process exits, or to `None` if the lease ends first.
     pub(crate) bound: FuturesUnordered<LocalBoxFuture<'static, Option<LeaseId>>>,
-    /// Services whose keeper the engine's task has to start.
+    /// Backends that were just opened. The driver starts a supervisor for each.
     pub(crate) opened: Vec<Rc<PolicyBackend>>,
     pub(crate) stage: Stage,
-    /// A buffer for the answers of slots, kept so that an event costs no allocation.
+    /// A buffer for the actions that slots return. It is reused so that handling an event does not
+    /// allocate.
     pub(crate) actions: Vec<SlotAction>,
-    /// Wakes the engine's task.
+    /// Wakes the driver.
     pub(crate) bell: Arc<Wakeups>,
 }
 
-/// How far the engine is with its end.
+/// The engine's progress from normal operation to shutdown.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Stage {
+    /// The engine accepts new acquires.
     Serving,
-    /// New acquires are refused, and leases end.
+    /// New acquires are refused, and the engine waits for the remaining leases to end.
     Draining(OnTerm),
-    /// The backends had their time to confirm releases.
+    /// The timeout for confirming releases has passed, so the driver exits.
     Stopped,
 }
 
@@ -88,7 +94,8 @@ impl EngineState {
         self.stage != Stage::Serving
     }
 
-    /// The service that grants leases under a policy now.
+    /// Returns the backend that currently grants leases under `policy`, or the reason why none
+    /// does.
     pub(crate) fn serving(&self, policy: &Policy) -> Result<Rc<PolicyBackend>, EngineError> {
         if self.is_draining() {
             return Err(EngineError::Draining);
@@ -96,7 +103,8 @@ impl EngineState {
         policy.serving()
     }
 
-    /// The error for callers of a service that grants nothing new.
+    /// Returns the error for an acquire on a draining backend. It tells the caller whether the
+    /// whole sidecar or only the policy is draining.
     pub(crate) fn draining(&self, service: &PolicyBackend) -> EngineError {
         match self.policies.get(&service.settings.borrow().name) {
             Some(policy) if !self.is_draining() => policy.draining(),

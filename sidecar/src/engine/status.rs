@@ -1,4 +1,5 @@
-//! The content of `/status` and `/readyz`. `docs/development/operator.md` describes it; the operator reads it.
+//! Builds the content of `/status` and `/readyz`. The operator reads the status, and
+//! `docs/development/operator.md` describes its format.
 
 use std::{collections::BTreeMap, rc::Rc, sync::Arc};
 
@@ -15,33 +16,36 @@ use super::{
     state::{health::Health, policy::Phase},
 };
 
-/// The newest report, for the admin server on any thread. Cheap to clone.
+/// Holds the latest status report, which the admin server can read from any thread. It is cheap to
+/// clone.
 #[derive(Clone, Debug)]
 pub struct StatusBoard(Arc<ArcSwap<Report>>);
 
-/// A policy file that is refused.
+/// Describes a policy file that was refused.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct PolicyFileError {
     /// The file's name.
     pub file: String,
-    /// The SHA-256 of its text; empty if it could not be read.
+    /// The SHA-256 hash of the file's content, or an empty string if the file could not be read.
     pub hash: String,
-    /// Its `metadata.generation`, if it could be parsed that far.
+    /// The document's `metadata.generation`, if parsing got that far.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub generation: Option<i64>,
-    /// The policy that the file is for, as far as that is known.
+    /// The name of the policy that the file was meant to define, if known.
     #[serde(skip)]
     pub intended: Option<PolicyName>,
-    /// The policy that is still served as it was before, if there is one.
+    /// The policy whose last valid version is still being served, if any.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub policy: Option<String>,
-    /// A condition's reason in `CamelCase`.
+    /// The reason for the status condition, in `CamelCase`.
     pub reason: &'static str,
-    /// The problem, in a sentence. It quotes no value of the file, which may be a password in the wrong place.
+    /// A sentence that describes the problem. It never quotes a value from the file, because that
+    /// value could be a misplaced password.
     pub message: String,
 }
 
+/// The body of `/status`.
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
 struct Report {
@@ -52,6 +56,7 @@ struct Report {
     faults: Vec<PolicyFileError>,
 }
 
+/// The status of one policy.
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
 struct Row {
@@ -59,9 +64,9 @@ struct Row {
     namespace: String,
     file: String,
     hash: String,
-    /// The generation of the document that was read last, served or not.
+    /// The generation of the most recently read document, even if it was refused.
     generation: Option<i64>,
-    /// The generation of the document that is served.
+    /// The generation of the document that is being served.
     observed_generation: Option<i64>,
     resource_version: Option<String>,
     state: &'static str,
@@ -69,11 +74,12 @@ struct Row {
     class: Option<&'static str>,
     conditions: [Condition; 2],
     findings: Vec<Found>,
-    /// Keys that applications hold.
+    /// The number of keys that applications hold.
     held: Count,
     waiters: Count,
 }
 
+/// A status condition in the style of Kubernetes.
 #[derive(Debug, Serialize)]
 struct Condition {
     r#type: &'static str,
@@ -82,6 +88,7 @@ struct Condition {
     message: String,
 }
 
+/// A finding of the backend's last health check.
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
 struct Found {
@@ -90,7 +97,8 @@ struct Found {
     message: String,
 }
 
-/// A gauge that is read when the report is shown.
+/// A gauge that is read during serialization, so its value is always current. `None` serializes as
+/// zero.
 #[derive(Debug)]
 struct Count(Option<IntGauge>);
 
@@ -102,21 +110,24 @@ impl Serialize for Count {
 
 impl StatusSource for StatusBoard {
     fn status(&self) -> Value {
-        // Cannot fail: the report is plain data with text keys.
+        // Serialization cannot fail, because the report is plain data with string keys.
         serde_json::to_value(&**self.0.load()).unwrap_or(Value::Null)
     }
 }
 
-/// Keeps the board and the concerns of readiness up to date.
+/// Publishes status reports to the board, and problems with policies to `/readyz`.
 #[derive(Debug)]
 pub(super) struct Reporter {
     identity: String,
     board: StatusBoard,
     readiness: Readiness,
+    /// The entry of each policy in `/readyz`.
     concerns: BTreeMap<PolicyName, Concern>,
     faults: Vec<PolicyFileError>,
-    /// The reason why no policy can be read, and its concern.
-    unreadable: (Option<String>, Concern),
+    /// The reason why no policy can be read, if that is the case.
+    unreadable: Option<String>,
+    /// The entry in `/readyz` that reports that reason.
+    unreadable_concern: Concern,
 }
 
 impl Reporter {
@@ -128,10 +139,12 @@ impl Reporter {
             policies: Vec::new(),
             faults: Vec::new(),
         };
+
         Self {
             identity: identity.to_string(),
             board: StatusBoard(Arc::new(ArcSwap::from_pointee(empty))),
-            unreadable: (None, readiness.concern("policies")),
+            unreadable: None,
+            unreadable_concern: readiness.concern("policies"),
             readiness,
             concerns: BTreeMap::new(),
             faults: Vec::new(),
@@ -147,15 +160,14 @@ impl Reporter {
     }
 
     pub(super) fn set_unreadable(&mut self, why: Option<String>) {
-        let (last, concern) = &mut self.unreadable;
         match &why {
-            Some(why) => concern.raise(why),
-            None => concern.clear(),
+            Some(why) => self.unreadable_concern.raise(why),
+            None => self.unreadable_concern.clear(),
         }
-        *last = why;
+        self.unreadable = why;
     }
 
-    /// The policy that all refused files are for, if that is one.
+    /// Returns the policy that the refused files were meant to define, if there is exactly one.
     pub(super) fn only_refused(&self) -> Option<&PolicyName> {
         let mut names = self
             .faults
@@ -164,13 +176,15 @@ impl Reporter {
         names.next().filter(|only| names.all(|name| name == *only))
     }
 
-    /// The error of a policy that is not served because its file is refused, or because no file can be read.
+    /// Returns the error for a policy that is missing because its file was refused or because no
+    /// file can be read. Returns `None` if neither applies.
     pub(super) fn refusal(&self, policy: &PolicyName) -> Option<EngineError> {
         let is_meant = |fault: &&PolicyFileError| fault.intended.as_ref() == Some(policy);
         let (reason, message) = match self.faults.iter().find(is_meant) {
             Some(fault) => (fault.reason, format!("{}: {}", fault.file, fault.message)),
-            None => (reasons::INVALID, self.unreadable.0.clone()?),
+            None => (reasons::INVALID, self.unreadable.clone()?),
         };
+
         Some(EngineError::PolicyRefused {
             policy: policy.clone(),
             reason,
@@ -178,7 +192,7 @@ impl Reporter {
         })
     }
 
-    /// Shows the state of the policies.
+    /// Publishes the current state of the policies to the board and to `/readyz`.
     pub(super) fn report<'a>(
         &mut self,
         policies: impl Iterator<Item = &'a Rc<Policy>>,
@@ -187,6 +201,7 @@ impl Reporter {
         if is_draining {
             self.readiness.drain();
         }
+
         let mut rows = Vec::new();
         let mut concerns = BTreeMap::new();
         for policy in policies {
@@ -195,14 +210,19 @@ impl Reporter {
                 let name = format!("policy/{}", policy.name());
                 self.readiness.concern(name)
             });
+
             match row.trouble() {
                 Some(trouble) => concern.raise(trouble),
                 None => concern.clear(),
             }
+
             concerns.insert(policy.name().clone(), concern);
             rows.push(row);
         }
+
+        // Dropping the old map clears the concerns of policies that no longer exist.
         self.concerns = concerns;
+
         self.board.0.store(Arc::new(Report {
             identity: self.identity.clone(),
             version: env!("CARGO_PKG_VERSION"),
@@ -216,20 +236,24 @@ impl Reporter {
         let state = policy.state().borrow();
         let origin = &state.settings.origin;
         let service = state.phase.service();
+
         let gauge = |which: fn(&crate::metrics::PolicyMetrics) -> &IntGauge| {
             Count(service.map(|service| which(&service.metrics).clone()))
         };
+
         let fault = self
             .faults
             .iter()
             .find(|fault| fault.policy.as_deref() == Some(policy.name().as_str()));
         let health =
             service.map_or_else(Health::default, |service| service.health.borrow().clone());
+
         let found = |finding: &pawl_lock::backend::Finding| Found {
             reason: finding.reason,
             is_fatal: finding.is_fatal,
             message: finding.message.clone(),
         };
+
         Row {
             name: policy.name().to_string(),
             namespace: state.settings.namespace.to_string(),
@@ -255,11 +279,11 @@ impl Reporter {
 }
 
 impl Row {
-    /// The first condition that is not met, in a sentence.
+    /// Describes the first condition that is not `True`, if there is one.
     fn trouble(&self) -> Option<String> {
-        let wrong = |condition: &&Condition| condition.status != "True";
-        let wrong = self.conditions.iter().find(wrong)?;
-        Some(format!("{}: {}", wrong.reason, wrong.message))
+        let is_unmet = |condition: &&Condition| condition.status != "True";
+        let unmet = self.conditions.iter().find(is_unmet)?;
+        Some(format!("{}: {}", unmet.reason, unmet.message))
     }
 }
 
@@ -292,6 +316,7 @@ fn accepted(phase: &Phase, fault: Option<&PolicyFileError>) -> Condition {
             "the policy was removed: waiting for its leases".to_owned(),
         ),
     };
+
     Condition {
         r#type: ACCEPTED,
         status,
@@ -313,6 +338,7 @@ fn backend_ready(phase: &Phase, health: &Health) -> Condition {
             health.to_string(),
         ),
     };
+
     Condition {
         r#type: BACKEND_READY,
         status,

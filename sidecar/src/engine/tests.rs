@@ -1,4 +1,5 @@
-//! The engine with the memory backend behind a script, on a clock that stands still until a test moves it.
+//! Tests of the engine. They use the memory backend with scripted faults, and a manual clock that
+//! moves only when a test advances it.
 
 mod bench;
 mod drain;

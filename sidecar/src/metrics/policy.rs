@@ -6,29 +6,29 @@ use pawl_lock::{LossReason, backend::ErrorCategory};
 
 use super::{Histogram, IntCounter, IntGauge, Metrics};
 
-/// A call to a backend; a value of the label `operation`.
+/// The kind of a backend call, which is the value of the `operation` label.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Operation {
-    /// `acquire`.
+    /// Tries to acquire a hold.
     Acquire,
-    /// `renew`.
+    /// Extends a hold.
     Renew,
-    /// `release`.
+    /// Releases a hold.
     Release,
-    /// `abandon`.
+    /// Removes whatever an attempt may have left behind.
     Abandon,
-    /// `inspect`.
+    /// Reads the holders and waiters of a key.
     Inspect,
-    /// `fence`.
+    /// Compares a fencing token with the key's fence.
     Fence,
-    /// `mark`.
+    /// Reads or writes the mark of a `once` run.
     Mark,
-    /// `check`.
+    /// Checks the backend's health.
     Check,
 }
 
 impl Operation {
-    /// All operations, in the order of their numbers.
+    /// All operations, ordered so that `operation as usize` is an operation's index.
     pub const ALL: [Self; 8] = [
         Self::Acquire,
         Self::Renew,
@@ -40,7 +40,7 @@ impl Operation {
         Self::Check,
     ];
 
-    /// The operation as metrics name it.
+    /// Returns the value of the `operation` label.
     pub const fn as_str(self) -> &'static str {
         match self {
             Self::Acquire => "acquire",
@@ -55,7 +55,7 @@ impl Operation {
     }
 }
 
-/// How acquires end; the values of the label `result`.
+/// The values of the `result` label for acquires.
 const ACQUIRE_RESULTS: [&str; 9] = [
     "granted",
     "held",
@@ -67,7 +67,7 @@ const ACQUIRE_RESULTS: [&str; 9] = [
     "cancelled",
     "unknown_policy",
 ];
-/// How renewals end; the values of the label `result`.
+/// The values of the `result` label for renewals.
 const RENEW_RESULTS: [&str; 3] = ["extended", "not_owner", "error"];
 
 /// The metrics of one policy on one backend. Its series are removed by [`PolicyMetrics::close`].
@@ -76,23 +76,25 @@ pub struct PolicyMetrics {
     metrics: Metrics,
     policy: String,
     backend: &'static str,
-    granted: IntCounter,
+    acquires_granted: IntCounter,
     acquire_seconds: Histogram,
     hold_seconds: Histogram,
     request_seconds: [Histogram; Operation::ALL.len()],
     extended: IntCounter,
     fence_rejections: IntCounter,
+    /// Once set, no series is looked up by its labels, because that would create it again.
     is_closed: Cell<bool>,
-    /// Leases that live, each key counted.
+    /// The number of active leases. A multi-key lease counts once for each key.
     pub held: IntGauge,
-    /// Callers that wait.
+    /// The number of callers that are waiting for a lease.
     pub waiters: IntGauge,
 }
 
 impl PolicyMetrics {
     pub(super) fn new(metrics: &Metrics, policy: &str, backend: &'static str) -> Self {
         let labels = [policy, backend];
-        // Shown as 0 from the start, because a rate misses the first event of a series that appears with it.
+
+        // Initialize the series to 0, because rate() misses the increment that creates a series.
         for reason in LossReason::ALL {
             metrics
                 .lost
@@ -108,8 +110,9 @@ impl PolicyMetrics {
                 .renewals
                 .with_label_values(&[policy, backend, result]);
         }
+
         Self {
-            granted: metrics
+            acquires_granted: metrics
                 .acquires
                 .with_label_values(&[policy, backend, "granted"]),
             acquire_seconds: metrics.acquire_seconds.with_label_values(&labels),
@@ -132,24 +135,25 @@ impl PolicyMetrics {
         }
     }
 
-    /// Counts a grant and the time until it.
+    /// Counts a grant, and records how long its caller waited.
     pub fn granted(&self, waited: Duration) {
-        self.granted.inc();
+        self.acquires_granted.inc();
         self.acquire_seconds.observe(waited.as_secs_f64());
     }
 
-    /// Counts an acquire that ended without a grant.
+    /// Counts an acquire that finished without a grant.
     pub fn refused(&self, result: &'static str) {
         if self.is_closed.get() {
             return;
         }
+
         self.metrics
             .acquires
             .with_label_values(&[&self.policy, self.backend, result])
             .inc();
     }
 
-    /// Counts the end of a lease.
+    /// Records how long a lease was held and, if it was lost, counts the loss.
     pub fn ended(&self, held_for: Duration, lost: Option<LossReason>) {
         self.hold_seconds.observe(held_for.as_secs_f64());
         if let Some(reason) = lost
@@ -162,7 +166,7 @@ impl PolicyMetrics {
         }
     }
 
-    /// Counts a call to the backend.
+    /// Records the duration of a backend call and, if it failed, counts the error.
     pub fn called(&self, operation: Operation, took: Duration, error: Option<ErrorCategory>) {
         self.request_seconds[operation as usize].observe(took.as_secs_f64());
         if let Some(category) = error
@@ -178,7 +182,7 @@ impl PolicyMetrics {
         }
     }
 
-    /// Counts a renewal of a hold.
+    /// Counts a renewal of a hold by its result.
     pub fn renewed(&self, result: &'static str) {
         if result == "extended" {
             self.extended.inc();
@@ -190,18 +194,20 @@ impl PolicyMetrics {
         }
     }
 
-    /// Counts a fencing token that was stale.
+    /// Counts a fence request that presented a stale token.
     pub fn fenced(&self) {
         self.fence_rejections.inc();
     }
 
-    /// Removes the series. Calls that end after this are counted, but not shown.
+    /// Removes the policy's series. Anything that is recorded afterwards is not exported.
     pub fn close(&self) {
         self.is_closed.set(true);
+
         let metrics = &self.metrics;
         let policy = [self.policy.as_str(), self.backend];
         let with = |last: &'static str| [self.policy.as_str(), self.backend, last];
-        // Fails only for a series that does not exist.
+
+        // Removal fails only if the series does not exist.
         for vec in [&metrics.acquire_seconds, &metrics.hold_seconds] {
             let _ = vec.remove_label_values(&policy);
         }
@@ -209,6 +215,7 @@ impl PolicyMetrics {
             let _ = vec.remove_label_values(&policy);
         }
         let _ = metrics.fence_rejections.remove_label_values(&policy);
+
         for result in ACQUIRE_RESULTS {
             let _ = metrics.acquires.remove_label_values(&with(result));
         }
@@ -218,6 +225,7 @@ impl PolicyMetrics {
         for reason in LossReason::ALL {
             let _ = metrics.lost.remove_label_values(&with(reason.as_str()));
         }
+
         for operation in Operation::ALL {
             let operation = operation.as_str();
             let _ = metrics

@@ -1,4 +1,4 @@
-//! The directory of policies, with one `LockPolicy` in each file.
+//! Reads the policy directory, in which each file contains one `LockPolicy`.
 
 use std::{
     collections::BTreeMap,
@@ -16,62 +16,64 @@ use sha2::{Digest, Sha256};
 use super::settings::{Unusable, settings};
 use crate::engine::{Origin, PolicySettings};
 
-/// The most files that are read, which is far more than a pod has policies.
+/// The maximum number of files to read. It is far more than any pod needs.
 const MAX_FILES: usize = 1000;
 
-/// A directory of policies.
+/// A directory that contains policy files.
 #[derive(Clone, Debug)]
 pub struct Directory(PathBuf);
 
-/// The result of reading a file: a policy, or the reason why there is none.
+/// The result of reading one file in the policy directory.
 #[derive(Debug)]
 pub struct PolicyFile {
-    /// The SHA-256 of its text in hexadecimal digits; empty if it could not be read.
+    /// The SHA-256 of the file's contents in hexadecimal, or an empty string if the file could not
+    /// be read.
     pub hash: String,
-    /// The policy.
+    /// The policy, or the reason why the file has none.
     pub policy: Result<Loaded, Refused>,
 }
 
-/// A file without a valid policy.
+/// A file that does not contain a valid policy.
 #[derive(Debug)]
 pub struct Refused {
-    /// The reason.
+    /// What is wrong with the file.
     pub error: FileError,
-    /// The policy that it is for: its `metadata.name`, or the file's name if that cannot be read.
+    /// The policy that the file was meant to define: its `metadata.name`, or the file stem if that
+    /// cannot be read.
     pub intended: Option<PolicyName>,
 }
 
-/// A policy and where its keys are.
+/// A valid policy that was loaded from a file.
 #[derive(Clone, Debug)]
 pub struct Loaded {
-    /// The engine's settings.
+    /// The policy, converted for the engine.
     pub settings: PolicySettings,
-    /// The server and scope that have its keys.
+    /// The server and the scope in which the policy's keys are stored.
     pub place: StorageLocation,
 }
 
-/// The reason why a file is not a policy.
+/// Why a file could not be loaded as a policy.
 #[derive(Debug, thiserror::Error)]
 pub enum FileError {
-    /// It cannot be read.
+    /// The file could not be read.
     #[error("it cannot be read: {0}")]
     Read(#[from] io::Error),
-    /// It is a pipe, a socket or a device. Reading one can block, or never end.
+    /// The file is a pipe, a socket or a device, so reading it might block or never finish.
     #[error("it is not a regular file")]
     NotRegular,
-    /// It is not UTF-8 text.
+    /// The file is not valid UTF-8.
     #[error("it is not UTF-8 text")]
     Encoding,
-    /// It is not a valid policy.
+    /// The file does not contain a valid policy.
     #[error("{0}")]
     Parse(#[from] ParseError),
-    /// It is a valid policy, but cannot be used.
+    /// The policy passed validation, but cannot be converted to the engine's settings.
     #[error("{0}")]
     Unusable(#[from] Unusable),
 }
 
 impl FileError {
-    /// The value of `result` in the log.
+    /// Returns a short identifier for the kind of error, such as `unreadable`.
     pub const fn category(&self) -> &'static str {
         match self {
             Self::Read(_) | Self::NotRegular => "unreadable",
@@ -83,35 +85,41 @@ impl FileError {
 }
 
 impl Directory {
-    /// The directory at this path, which may not exist yet.
+    /// Refers to the directory at `path`, which need not exist yet.
     pub fn new(path: impl Into<PathBuf>) -> Self {
         Self(path.into())
     }
 
-    /// Where it is.
+    /// Returns the path that was passed to [`PolicyDirectory::new`].
     pub fn path(&self) -> &Path {
         &self.0
     }
 
-    /// Since when the oldest process of the application runs, if the file [`RESTARTED_FILE`] says so.
+    /// Returns the start time of the application's oldest process, as recorded in the file
+    /// [`RESTARTED_FILE`]. Returns `None` if that file is missing or invalid.
     pub fn restarted(&self) -> Option<WallTime> {
         let bytes = bytes(&self.0.join(RESTARTED_FILE)).ok()?;
         std::str::from_utf8(&bytes).ok()?.trim().parse().ok()
     }
 
-    /// Reads every policy file, by its name. The name ends in `.yaml`, `.yml` or `.json` and does not start with a
-    /// point, which excludes the kubelet's `..data` and the leftovers of editors. Subdirectories are not read.
+    /// Reads all policy files, and returns them by file name.
+    ///
+    /// A policy file's name ends in `.yaml`, `.yml` or `.json` and does not start with a dot, which
+    /// excludes the kubelet's `..data` and the temporary files of editors. Subdirectories are not
+    /// read.
     ///
     /// # Errors
-    /// When the directory itself cannot be listed.
+    /// Fails only if the directory itself cannot be listed.
     pub fn read(&self) -> io::Result<BTreeMap<String, PolicyFile>> {
         let mut files = BTreeMap::new();
         for entry in std::fs::read_dir(&self.0)? {
             let Ok(name) = entry?.file_name().into_string() else {
                 continue;
             };
+
             let path = self.0.join(&name);
-            // Follows links, because each file of a mounted ConfigMap is one.
+            // `is_dir` follows symlinks. That matters because every file of a mounted ConfigMap is
+            // a symlink.
             if is_policy(&name) && !path.is_dir() {
                 let file = read(&name, &path);
                 files.insert(name, file);
@@ -142,6 +150,7 @@ fn read(name: &str, path: &Path) -> PolicyFile {
             };
         }
     };
+
     let hash = hexadecimal(&Sha256::digest(&bytes));
     let policy = policy(name, &hash, &bytes).map_err(|error| Refused {
         error,
@@ -150,6 +159,7 @@ fn read(name: &str, path: &Path) -> PolicyFile {
     PolicyFile { hash, policy }
 }
 
+/// Guesses which policy an invalid file was meant to define.
 fn intended(file: &str, bytes: &[u8]) -> Option<PolicyName> {
     let written = std::str::from_utf8(bytes).ok().and_then(pawl_crds::name_of);
     let stem = Path::new(file).file_stem().and_then(|stem| stem.to_str());
@@ -157,12 +167,14 @@ fn intended(file: &str, bytes: &[u8]) -> Option<PolicyName> {
     PolicyName::try_new(name).ok()
 }
 
-/// Reads one byte more than a policy may have, which shows that the file is too long.
+/// Reads a regular file, up to one byte more than the maximum policy size so that an oversized file
+/// can be detected.
 fn bytes(path: &Path) -> Result<Vec<u8>, FileError> {
-    // Looked at before it is opened, because that blocks for a pipe without a writer.
+    // Check the file type first, because opening a pipe blocks until it has a writer.
     if !path.metadata()?.is_file() {
         return Err(FileError::NotRegular);
     }
+
     let mut bytes = Vec::new();
     let most = MAX_DOCUMENT_BYTES as u64 + 1;
     File::open(path)?.take(most).read_to_end(&mut bytes)?;
@@ -172,6 +184,7 @@ fn bytes(path: &Path) -> Result<Vec<u8>, FileError> {
 fn policy(name: &str, hash: &str, bytes: &[u8]) -> Result<Loaded, FileError> {
     let text = std::str::from_utf8(bytes).map_err(|_| FileError::Encoding)?;
     let policy = pawl_crds::parse(text)?;
+
     let origin = Origin {
         file: name.to_owned(),
         generation: policy.metadata.generation,
@@ -186,7 +199,7 @@ fn policy(name: &str, hash: &str, bytes: &[u8]) -> Result<Loaded, FileError> {
 
 fn hexadecimal(bytes: &[u8]) -> String {
     bytes.iter().fold(String::new(), |mut text, byte| {
-        // Writing to a String does not fail.
+        // Writing to a String cannot fail.
         let _ = write!(text, "{byte:02x}");
         text
     })
@@ -207,6 +220,7 @@ mod tests {
         std::fs::create_dir(dir.path().join("..2026_01")).unwrap();
         std::fs::create_dir(dir.path().join("dir.yaml")).unwrap();
         std::os::unix::fs::symlink("..2026_01", dir.path().join("..data")).unwrap();
+
         let files = Directory::new(dir.path()).read().unwrap();
         assert_eq!(files.keys().collect::<Vec<_>>(), ["a.json", "b.yaml"]);
         let origin = &files["a.json"].policy.as_ref().unwrap().settings.origin;
@@ -228,13 +242,15 @@ mod tests {
             ("long.yaml", &long, "too_long"),
             ("deep.yaml", &deep, "too_deep"),
         ];
+
         for (name, text, _) in faults {
             std::fs::write(dir.path().join(name), text).unwrap();
         }
         std::os::unix::fs::symlink("nowhere", dir.path().join("gone.yaml")).unwrap();
-        // Reading it never ends.
+        // Reading this device would never reach the end of the file.
         std::os::unix::fs::symlink("/dev/zero", dir.path().join("zero.yaml")).unwrap();
         std::fs::write(dir.path().join("good.yaml"), POLICY).unwrap();
+
         let files = Directory::new(dir.path()).read().unwrap();
         for (name, _, category) in faults {
             let Refused { error, intended } = files[name].policy.as_ref().unwrap_err();
@@ -242,6 +258,7 @@ mod tests {
             let stem = name.strip_suffix(".yaml");
             assert_eq!(intended.as_ref().map(PolicyName::as_str), stem, "{name}");
         }
+
         let gone = files["gone.yaml"].policy.as_ref().unwrap_err();
         assert_eq!(gone.error.category(), "unreadable");
         let zero = files["zero.yaml"].policy.as_ref().unwrap_err();

@@ -1,4 +1,4 @@
-//! Opens the backends that policies name.
+//! Opens the backend that a policy specifies.
 
 use std::{fmt, path::PathBuf, sync::Arc};
 
@@ -16,18 +16,19 @@ mod redis;
 mod redlock;
 mod stores;
 
-/// The backends that this program has.
+/// Opens any of the backends that are compiled into the sidecar.
 pub struct Backends {
     memory: MemoryStore,
     secrets: Option<SecretDir>,
     identity: Owner,
-    /// The limit for requests to the API server, which all policies share.
+    /// The limit on requests to the Kubernetes API server, which all policies share.
     budget: Budget,
     clock: Clock,
 }
 
 impl Backends {
-    /// Backends on this clock for the sidecar of this name, with their secrets in this directory.
+    /// Creates the opener. `identity` is the sidecar's name, and `secrets` is the directory given
+    /// with `--secrets`.
     pub fn new(clock: &Clock, identity: Owner, secrets: Option<PathBuf>) -> Self {
         Self {
             memory: MemoryStore::new(clock.clone()),
@@ -41,7 +42,7 @@ impl Backends {
 
 impl fmt::Debug for Backends {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Backends")
+        f.debug_struct("BuiltinBackends")
             .field("secrets", &self.secrets)
             .finish_non_exhaustive()
     }
@@ -78,12 +79,14 @@ mod tests {
     use super::*;
     use crate::{engine::Origin, policy::settings::settings};
 
-    /// The operator decides whether a policy can be served before any sidecar has read it.
+    /// The operator decides whether a policy can be served before any sidecar has read it, so
+    /// opening the backend of a valid policy must not fail.
     #[tokio::test]
     async fn the_backend_of_every_valid_policy_opens() {
         let folder = concat!(env!("CARGO_MANIFEST_DIR"), "/../crds/testdata/policies");
         let owner = Owner::try_new("test").unwrap();
         let backends = Backends::new(&Clock::system(), owner, Some("/nonexistent".into()));
+
         let mut policies = 0;
         for entry in std::fs::read_dir(folder).unwrap() {
             let text = std::fs::read_to_string(entry.unwrap().path()).unwrap();
@@ -93,6 +96,7 @@ mod tests {
             assert_eq!(opened, Ok(()), "{text}");
             policies += 1;
         }
+
         assert!(policies > 8, "only {policies} policies were found");
     }
 }

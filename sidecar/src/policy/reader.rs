@@ -1,7 +1,7 @@
-//! Reads the directory of policies on a thread of its own.
+//! Reads the policy directory on a dedicated thread.
 //!
-//! A file system can hang, such as one on the network. Then only this thread hangs: locks are served, and the process can
-//! end. That is why nothing waits for the end of the thread.
+//! A file system can hang, especially a network one. In that case only this thread hangs: locks are
+//! still served, and the process can still exit. For the same reason, the thread is never joined.
 
 use std::{collections::BTreeMap, io, sync::Arc, thread, time::Duration};
 
@@ -14,45 +14,47 @@ use tokio::{
 
 use super::directory::{Directory, PolicyFile};
 
-/// The longest silence of the thread while nothing changes.
+/// How often the thread signals that it is alive while nothing changes.
 const BEAT: Duration = Duration::from_secs(3);
-/// After this silence the directory counts as unreadable.
+/// If the thread sends nothing for this long, the directory is reported as unreadable.
 const PATIENCE: Duration = Duration::from_secs(10);
 
-/// The files of the directory after a change.
+/// The contents of the policy directory at one point in time.
 pub(super) struct Reading {
-    /// An error if the directory cannot be listed, or does not answer in time.
+    /// The policy files, or an error if the directory could not be listed or the read timed out.
     pub(super) files: io::Result<BTreeMap<String, PolicyFile>>,
-    /// See [`Directory::restarted`].
+    /// See [`PolicyDirectory::restarted_at`].
     pub(super) restarted: Option<WallTime>,
-    /// Whether it was made for [`Reader::ask`].
+    /// Whether [`DirectoryReader::request_read`] triggered this read.
     pub(super) is_asked: bool,
 }
 
-/// The thread's owner. The thread ends after it is dropped, unless it hangs.
+/// A handle to the reader thread. Dropping it stops the thread, unless the thread hangs.
 #[derive(Debug)]
 pub(super) struct Reader {
-    /// `None` is a sign of life.
+    /// A message of `None` only signals that the thread is alive.
     readings: mpsc::Receiver<Option<Reading>>,
     asked: Arc<Notify>,
-    /// When the thread counts as hanging.
+    /// The thread is considered hung if it has sent nothing by this instant.
     until: Instant,
     is_silent: bool,
 }
 
 impl Reader {
-    /// Starts the thread, which reads the directory at once and after each change.
+    /// Starts the thread, which reads the directory immediately and then after each change.
     ///
     /// # Errors
-    /// If the system cannot create a thread.
+    /// Fails if the thread or its runtime cannot be created.
     pub(super) fn start(directory: Directory) -> io::Result<Self> {
         let (sender, readings) = mpsc::channel(1);
         let asked = Arc::<Notify>::default();
         let notified = Arc::clone(&asked);
+
         let runtime = Builder::new_current_thread().enable_time().build()?;
         thread::Builder::new()
             .name("policies".to_owned())
             .spawn(move || runtime.block_on(run(&directory, &sender, &notified)))?;
+
         Ok(Self {
             readings,
             asked,
@@ -61,19 +63,21 @@ impl Reader {
         })
     }
 
-    /// Has the directory read again.
+    /// Tells the thread to read the directory again.
     pub(super) fn ask(&self) {
         self.asked.notify_one();
     }
 
-    /// The next reading. Cancel safe.
+    /// Waits for the next snapshot. Cancel safe.
     pub(super) async fn next(&mut self) -> Reading {
         loop {
             let message = timeout_at(self.until, self.readings.recv()).await;
             self.until = Instant::now() + PATIENCE;
             let was_silent = std::mem::replace(&mut self.is_silent, message.is_err());
+
             match message {
                 Ok(Some(Some(reading))) => return reading,
+                // The thread has recovered. Read again, to clear the timeout that was reported.
                 Ok(Some(None)) if was_silent => self.ask(),
                 Ok(Some(None)) => {}
                 // The channel is closed only if the thread panicked.
@@ -90,17 +94,21 @@ impl Reader {
     }
 }
 
-/// Reads the directory again and again, until the owner is gone.
+/// The thread's main loop. Sends a snapshot after each change or request, until the
+/// [`DirectoryReader`] is dropped.
 async fn run(directory: &Directory, readings: &mpsc::Sender<Option<Reading>>, asked: &Notify) {
-    // Made before the first reading, so that no later change is missed.
+    // Start watching before the first read, so that no change is missed.
     let mut watch = Watch::new(directory.path());
     let mut is_asked = false;
+
     loop {
         let mut message = Some(Reading {
             files: directory.read(),
             restarted: directory.restarted(),
             is_asked,
         });
+
+        // Send the snapshot, then only liveness signals until there is a reason to read again.
         is_asked = loop {
             if readings.send(message.take()).await.is_err() {
                 return;

@@ -1,4 +1,4 @@
-//! Applies the directory of policies, and its changes.
+//! Keeps the engine's policies in sync with the policy directory.
 
 use std::{collections::BTreeMap, io, time::Duration};
 
@@ -20,10 +20,10 @@ use served::Served;
 mod restarts;
 mod served;
 
-/// How often a policy that waits for the leases of an earlier one is tried again.
+/// How often to retry a policy that is waiting for the leases of its predecessor to end.
 const RECHECK: Duration = Duration::from_secs(1);
 
-/// Gives the files of a directory to the engine, at the start and at each change.
+/// Applies the files in the policy directory to the engine, at startup and after each change.
 #[derive(Debug)]
 pub struct Reloader {
     directory: Directory,
@@ -32,22 +32,24 @@ pub struct Reloader {
     files: BTreeMap<String, CachedFile>,
     served: Served,
     restarts: Restarts,
-    /// The files at the last reading, so that each change is logged once.
+    /// The errors that were last reported, so that each error is logged only once.
     faults: Vec<PolicyFileError>,
+    /// Whether the last attempt to list the directory succeeded.
     was_listed: bool,
 }
 
-/// A file as it was at the last reading.
+/// The state of a file when it was last read.
 #[derive(Debug)]
 struct CachedFile {
     hash: String,
-    /// The last valid policy of this file.
+    /// The most recent valid policy in this file.
     last_good: Option<Loaded>,
     fault: Option<PolicyFileError>,
 }
 
 impl Reloader {
-    /// Has read nothing yet.
+    /// Creates a reloader. It reads nothing until it is run or [`PolicyReloader::reload`] is
+    /// called.
     pub fn new(directory: Directory, engine: Engine, metrics: Metrics) -> Self {
         Self {
             directory,
@@ -61,17 +63,20 @@ impl Reloader {
         }
     }
 
-    /// Applies the directory and every change of it, and has it read again at each of `hangups`. `loading` is dropped after
-    /// the first reading. Never ends; cancel safe.
+    /// Applies the directory, then applies it again after each change and each SIGHUP. `loading` is
+    /// dropped once the first read has been applied.
+    ///
+    /// Never returns after a successful start. Cancel safe.
     ///
     /// # Errors
-    /// If the system cannot create the thread that reads.
+    /// Fails if the reader thread cannot be started.
     pub async fn run<T>(mut self, mut hangups: Hangups, loading: T) -> io::Result<()> {
         let mut reader = Reader::start(self.directory.clone())?;
         let reading = reader.next().await;
         self.apply(reading.files);
         self.restarts.note(&self.engine, reading.restarted);
         drop(loading);
+
         loop {
             let recheck = async {
                 if self.served.is_waiting() {
@@ -80,6 +85,7 @@ impl Reloader {
                     std::future::pending::<()>().await;
                 }
             };
+
             tokio::select! {
                 reading = reader.next() => {
                     self.apply(reading.files);
@@ -94,12 +100,13 @@ impl Reloader {
         }
     }
 
-    /// Reads the directory on this thread, and applies it.
+    /// Reads the directory on the current thread, and applies it.
     pub fn reload(&mut self) {
         self.apply(self.directory.read());
     }
 
-    /// Applies a reading. If the directory could not be listed, the last good policies stay.
+    /// Applies the result of reading the directory. If it could not be listed, the current policies
+    /// stay in use.
     fn apply(&mut self, read: io::Result<BTreeMap<String, PolicyFile>>) {
         let read = match read {
             Ok(read) => read,
@@ -116,30 +123,35 @@ impl Reloader {
                 return;
             }
         };
+
         self.was_listed = true;
         self.engine.set_unreadable(None);
         let changed = self.take(read);
         self.serve(changed);
     }
 
-    /// Gives the policies of the known files to the engine. `changed` has the files that are new or changed.
+    /// Passes the policies in the cached files to the engine, and reports the result. `changed`
+    /// lists the files that are new or modified.
     fn serve(&mut self, mut changed: Vec<String>) {
         let (mut chosen, mut faults) = self.choose();
         self.served.forget_ended(|name| self.engine.knows(name));
         faults.extend(self.served.keep_places(&mut chosen, &mut changed));
+
         let settings = chosen.values().map(|policy| policy.settings.clone());
         let applied = self.engine.apply(settings.collect());
         self.served.note(chosen, &applied);
+
         for (name, file) in self.applied_faults(applied) {
             faults.insert(name, file);
         }
         self.report(&changed, faults);
     }
 
-    /// Updates the known files, and returns the names of those that are new or changed.
+    /// Updates the file cache, and returns the names of the files that are new or modified.
     fn take(&mut self, read: BTreeMap<String, PolicyFile>) -> Vec<String> {
         self.files.retain(|name, _| read.contains_key(name));
         let mut changed = Vec::new();
+
         for (name, PolicyFile { hash, policy }) in read {
             let before = self.files.remove(&name);
             let is_same = before
@@ -148,6 +160,7 @@ impl Reloader {
             if !is_same {
                 changed.push(name.clone());
             }
+
             let last_good = before.and_then(|known| known.last_good);
             let known = match policy {
                 Ok(policy) => CachedFile {
@@ -176,7 +189,8 @@ impl Reloader {
         changed
     }
 
-    /// The policies that are to be served. If several files have a policy of one name, the first file name counts.
+    /// Selects the policies to serve, and collects the errors by file name. If several files define
+    /// a policy with the same name, the file that sorts first wins.
     fn choose(
         &self,
     ) -> (
@@ -189,9 +203,11 @@ impl Reloader {
             if let Some(fault) = &known.fault {
                 faults.insert(file.clone(), fault.clone());
             }
+
             let Some(policy) = &known.last_good else {
                 continue;
             };
+
             let settings = &policy.settings;
             match chosen.get(&settings.name) {
                 None => {
@@ -205,7 +221,7 @@ impl Reloader {
         (chosen, faults)
     }
 
-    /// The faults of policies that the engine did not accept.
+    /// Returns an error, with its file name, for each policy that the engine did not accept.
     fn applied_faults(
         &self,
         applied: BTreeMap<PolicyName, Applied>,
@@ -216,6 +232,7 @@ impl Reloader {
                 Applied::Refused(error) => (error, None),
                 Applied::Kept(error) => (error, Some(name.to_string())),
             };
+
             let (file, known) = self.files.iter().find(|(_, known)| {
                 known
                     .last_good
@@ -226,6 +243,7 @@ impl Reloader {
                 .last_good
                 .as_ref()
                 .and_then(|good| good.settings.origin.generation);
+
             Some((
                 file.clone(),
                 PolicyFileError {
@@ -242,7 +260,7 @@ impl Reloader {
         applied.into_iter().filter_map(fault).collect()
     }
 
-    /// Reports the result: log and metric for each changed file, and all faults in `/status`.
+    /// Counts and logs each changed file, logs new errors, and publishes all errors in `/status`.
     fn report(&mut self, changed: &[String], faults: BTreeMap<String, PolicyFileError>) {
         for name in changed {
             self.metrics.reloaded(if faults.contains_key(name) {
@@ -260,25 +278,30 @@ impl Reloader {
                 tracing::info!(file = name, policy = %settings.name, generation, "policy loaded");
             }
         }
+
         let faults: Vec<PolicyFileError> = faults.into_values().collect();
         for fault in faults.iter().filter(|fault| !self.faults.contains(fault)) {
-            let (file, reason, message) = (&fault.file, fault.reason, &fault.message);
+            let file = &fault.file;
+            let reason = fault.reason;
+            let message = &fault.message;
             if let Some(policy) = &fault.policy {
                 tracing::error!(
                     file,
                     policy,
                     reason,
-                    "the policy is served as it was before: {message}"
+                    "still serving the previous version of the policy: {message}"
                 );
             } else {
                 tracing::error!(file, reason, "the file is not served: {message}");
             }
         }
+
         self.faults.clone_from(&faults);
         self.engine.set_faults(faults);
     }
 }
 
+/// Builds the error for a policy whose name is already used by `first`.
 fn duplicate(settings: &PolicySettings, first: &PolicySettings) -> PolicyFileError {
     PolicyFileError {
         file: settings.origin.file.clone(),

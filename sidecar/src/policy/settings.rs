@@ -1,4 +1,4 @@
-//! The engine's settings from a `LockPolicy`. Only this file knows both.
+//! Converts a `LockPolicy` to the engine's settings. This is the only module that deals with both.
 
 use std::{sync::Arc, time::Duration};
 
@@ -13,11 +13,13 @@ use pawl_lock::{
 
 use crate::engine::{BackendConfig, Origin, PolicySettings};
 
-/// The bounds of the timeout of one backend call. A third of the ttl leaves time for two more tries of a renewal before
-/// the lease ends. Beyond two seconds an error serves a caller better than more waiting.
-const CALL_TIMEOUT: (Duration, Duration) = (Duration::from_millis(30), Duration::from_secs(2));
+/// The lower bound on the timeout of a backend call, for policies with a very short ttl.
+const MIN_CALL_TIMEOUT: Duration = Duration::from_millis(30);
+/// The upper bound on the timeout of a backend call. Beyond this, an error is more useful to the
+/// caller than further waiting.
+const MAX_CALL_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Why a policy that is valid by its schema cannot be used.
+/// Why a policy that passed schema validation still cannot be used.
 #[derive(Debug, thiserror::Error)]
 #[error("{field}: {message}")]
 pub struct Unusable {
@@ -25,10 +27,10 @@ pub struct Unusable {
     message: String,
 }
 
-/// Turns a valid policy into the engine's settings.
+/// Converts a validated policy to the engine's settings.
 ///
 /// # Errors
-/// [`Unusable`] for values that the schema should have refused.
+/// Returns a [`SettingsError`] for values that the schema should have rejected.
 pub fn settings(policy: &LockPolicy, origin: Origin) -> Result<PolicySettings, Unusable> {
     let unusable = |field| {
         move |error: &dyn std::error::Error| Unusable {
@@ -36,11 +38,13 @@ pub fn settings(policy: &LockPolicy, origin: Origin) -> Result<PolicySettings, U
             message: error.to_string(),
         }
     };
+
     let name = policy.metadata.name.as_deref().unwrap_or_default();
     let name = PolicyName::try_new(name).map_err(|error| unusable("metadata.name")(&error))?;
     let namespace = policy.metadata.namespace.as_deref();
     let namespace = Namespace::try_new(namespace.unwrap_or(DEFAULT_NAMESPACE))
         .map_err(|error| unusable("metadata.namespace")(&error))?;
+
     let pawl_crds::LockPolicySpec {
         purpose,
         backend,
@@ -56,6 +60,7 @@ pub fn settings(policy: &LockPolicy, origin: Origin) -> Result<PolicySettings, U
     let pattern = |text: &String| {
         KeyPattern::try_new(text).map_err(|error| unusable("spec.keys.allow")(&error))
     };
+
     let scope = if keys.prefix.is_empty() {
         Scope::of(&namespace, &name)
     } else {
@@ -63,6 +68,7 @@ pub fn settings(policy: &LockPolicy, origin: Origin) -> Result<PolicySettings, U
     };
     let lease_ttl = ttl("spec.lease.ttl", lease.ttl)?;
     let max_ttl = ttl("spec.lease.maxTtl", lease.max_ttl)?;
+
     Ok(PolicySettings {
         terms: Arc::new(terms(lease, acquire, backend)),
         purpose: *purpose,
@@ -100,7 +106,6 @@ fn terms(
     acquire: &pawl_crds::Acquire,
     backend: &pawl_crds::Backend,
 ) -> SlotConfig {
-    let (shortest, longest) = CALL_TIMEOUT;
     SlotConfig {
         order: match acquire.order {
             pawl_crds::Order::Fifo => QueueOrder::Fifo,
@@ -119,7 +124,8 @@ fn terms(
             .chosen()
             .map_or(BackendProfile::MEMORY, |chosen| chosen.kind().profile())
             .poll_interval,
-        call_timeout: (lease.ttl.as_std() / 3).clamp(shortest, longest),
+        // A third of the ttl leaves time for two more renewal attempts before the lease expires.
+        call_timeout: (lease.ttl.as_std() / 3).clamp(MIN_CALL_TIMEOUT, MAX_CALL_TIMEOUT),
     }
 }
 
@@ -156,6 +162,7 @@ mod tests {
              retain: 5s, idle: 1s}, acquire: {wait: 6s, maxWait: 7s, order: Any, retry: {initial: 8ms, max: 9ms, \
              factor: 3, jitter: None}}, keys: {prefix: shared, allow: [\"a/*\"], maxHeld: 11, maxWaiters: 12}, sidecar: {auth: Token}}",
         );
+
         let seconds = Duration::from_secs;
         assert_eq!(settings.ttl.as_millis(), 300);
         assert_eq!(settings.max_ttl.as_millis(), 2_000);

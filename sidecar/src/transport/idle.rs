@@ -1,4 +1,4 @@
-//! Connections that wait for a request. Their number and their waiting time are bounded.
+//! Tracks connections that are waiting for a request, and limits their number and their idle time.
 
 use std::{
     cell::{Cell, RefCell},
@@ -13,12 +13,14 @@ use pawl_lock::Instant;
 /// How long a connection may wait for its next request.
 const MAX_IDLE: Duration = Duration::from_secs(75);
 
-/// The connections that wait, the longest wait first. Beyond the bound that one ends.
+/// The set of idle connections. When it is over capacity, the connection that has been idle the
+/// longest is evicted.
 #[derive(Debug)]
 pub(crate) struct IdleSet {
     clock: Clock,
     max: usize,
     next: Cell<u64>,
+    /// Ids are increasing, so the first entry has been idle the longest.
     waiting: RefCell<BTreeMap<u64, Sleeper>>,
     is_closed: Cell<bool>,
 }
@@ -29,7 +31,7 @@ struct Sleeper {
     waker: Waker,
 }
 
-/// A connection's place in the set, given up when it is dropped.
+/// Keeps a connection in the idle set until the guard is dropped or the connection is evicted.
 #[derive(Debug)]
 pub(crate) struct Idle<'a> {
     set: &'a IdleSet,
@@ -37,7 +39,7 @@ pub(crate) struct Idle<'a> {
 }
 
 impl IdleSet {
-    /// At most `max` connections, and at least one.
+    /// Creates a set with a capacity of `max` connections, or of one if `max` is zero.
     pub(crate) fn new(clock: Clock, max: usize) -> Self {
         Self {
             clock,
@@ -48,10 +50,11 @@ impl IdleSet {
         }
     }
 
-    /// Enters a connection that begins to wait.
+    /// Registers a connection that has become idle.
     pub(crate) fn enter(&self) -> Idle<'_> {
         let number = self.next.get();
         self.next.set(number + 1);
+
         if !self.is_closed.get() {
             let since = self.clock.now();
             let waker = Waker::noop().clone();
@@ -62,10 +65,11 @@ impl IdleSet {
                 self.end_longest();
             }
         }
+
         Idle { set: self, number }
     }
 
-    /// Ends the connection that waits longest; `false` if none waits.
+    /// Evicts the connection that has been idle the longest. Returns `false` if the set is empty.
     pub(crate) fn end_longest(&self) -> bool {
         let Some((_, longest)) = self.waiting.borrow_mut().pop_first() else {
             return false;
@@ -74,7 +78,7 @@ impl IdleSet {
         true
     }
 
-    /// Ends the connections that wait longer than [`MAX_IDLE`].
+    /// Evicts all connections that have been idle for [`IDLE_TIMEOUT`] or longer.
     pub(crate) fn end_overdue(&self) {
         let now = self.clock.now();
         let is_overdue = |waiting: &Sleeper| now.saturating_since(waiting.since) >= MAX_IDLE;
@@ -89,12 +93,13 @@ impl IdleSet {
         }
     }
 
-    /// Whether [`IdleSet::close`] was called.
+    /// Returns whether [`IdleConnections::close`] has been called, which means that the server is
+    /// shutting down.
     pub(crate) fn is_closed(&self) -> bool {
         self.is_closed.get()
     }
 
-    /// Ends all connections, and every later one at once.
+    /// Evicts all idle connections. Connections that become idle later are evicted immediately.
     pub(crate) fn close(&self) {
         self.is_closed.set(true);
         while self.end_longest() {}
@@ -102,7 +107,7 @@ impl IdleSet {
 }
 
 impl Idle<'_> {
-    /// Ready when the connection has to end.
+    /// Returns `Ready` once the connection has been evicted and must close.
     pub(crate) fn poll_ended(&self, cx: &mut Context<'_>) -> Poll<()> {
         match self.set.waiting.borrow_mut().get_mut(&self.number) {
             Some(waiting) => {
@@ -134,10 +139,13 @@ mod tests {
     #[test]
     fn one_connection_too_many_ends_the_longest_wait() {
         let set = IdleSet::new(Clock::system(), 2);
-        let (first, second) = (set.enter(), set.enter());
+        let first = set.enter();
+        let second = set.enter();
         assert!(!is_ended(&first) && !is_ended(&second));
+
         let third = set.enter();
         assert!(is_ended(&first) && !is_ended(&second) && !is_ended(&third));
+
         drop(second);
         let fourth = set.enter();
         assert!(!is_ended(&third) && !is_ended(&fourth));
@@ -150,9 +158,11 @@ mod tests {
         let first = set.enter();
         hand.advance(MAX_IDLE / 2);
         let second = set.enter();
+
         hand.advance(MAX_IDLE / 2);
         set.end_overdue();
         assert!(is_ended(&first) && !is_ended(&second));
+
         set.close();
         assert!(is_ended(&second) && is_ended(&set.enter()));
     }

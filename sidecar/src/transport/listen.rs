@@ -1,4 +1,4 @@
-//! The addresses that listeners are bound to.
+//! Listeners for TCP addresses and Unix sockets.
 
 use std::{
     fmt, fs, io,
@@ -13,17 +13,17 @@ use tokio::net::{TcpListener, TcpSocket, UnixListener};
 use super::Socket;
 use crate::audience::Audience;
 
-/// Connections that the system keeps until they are accepted.
+/// How many connections the kernel queues until they are accepted.
 const BACKLOG: u32 = 1024;
-/// How many ports are tried until the one that the system chose for IPv4 is free for IPv6 too.
+/// How many ephemeral ports to try in order to find one that is free on both IPv4 and IPv6.
 const PORT_TRIES: usize = 16;
 
 /// The address of a listener.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Address {
-    /// A TCP address.
+    /// An IP address and a TCP port.
     Tcp(SocketAddr),
-    /// A Unix socket.
+    /// The path of a Unix socket.
     Unix(PathBuf),
 }
 
@@ -36,7 +36,7 @@ impl fmt::Display for Address {
     }
 }
 
-/// An address that cannot be listened on.
+/// An address could not be bound.
 #[derive(Debug, thiserror::Error)]
 #[error("{address} cannot be bound: {source}")]
 pub struct BindError {
@@ -57,17 +57,18 @@ pub(crate) enum Listener {
     },
 }
 
-/// The file of a Unix socket, removed when it is dropped.
+/// The file of a Unix socket. Dropping it removes the file, unless another socket has replaced it.
 #[derive(Debug)]
 pub(crate) struct SocketFile {
     path: PathBuf,
     inode: u64,
 }
 
-/// Listens on a TCP address. With 127.0.0.1 also on `[::1]`, with the same port. The log says if the machine has no IPv6.
+/// Listens on a TCP address. For 127.0.0.1 it also listens on `[::1]` with the same port, or logs a
+/// message if the machine has no IPv6.
 ///
 /// # Errors
-/// [`BindError`] if the address itself cannot be bound, or `[::1]` is taken.
+/// Returns a [`BindError`] if `address` cannot be bound, or if the port is in use on `[::1]`.
 pub(crate) fn tcp(address: SocketAddr) -> Result<Vec<Listener>, BindError> {
     let failed = |address| {
         move |source| BindError {
@@ -75,9 +76,11 @@ pub(crate) fn tcp(address: SocketAddr) -> Result<Vec<Listener>, BindError> {
             source,
         }
     };
+
     if address.ip() != IpAddr::V4(Ipv4Addr::LOCALHOST) {
         return Ok(vec![bind(address).map_err(failed(address))?]);
     }
+
     let mut tries = 1;
     loop {
         let first = bind(address).map_err(failed(address))?;
@@ -101,19 +104,22 @@ fn bind(address: SocketAddr) -> io::Result<Listener> {
     } else {
         TcpSocket::new_v6()?
     };
-    // Otherwise connections of a process that ended keep its successor from the port.
+
+    // Without SO_REUSEADDR, the connections of a previous process would block the port after a
+    // restart.
     socket.set_reuseaddr(true)?;
     socket.bind(address)?;
+
     let listener = socket.listen(BACKLOG)?;
     let address = listener.local_addr()?;
     Ok(Listener::Tcp { listener, address })
 }
 
-/// Listens on a Unix socket. A socket that an earlier process left behind is replaced; one that is in use is not.
-/// `audience` may connect.
+/// Listens on a Unix socket to which the users in `access` may connect. A stale socket from an
+/// earlier process is replaced, but one that is in use is not.
 ///
 /// # Errors
-/// [`BindError`].
+/// Returns a [`BindError`] if the path is in use, is not a socket, or cannot be created.
 pub(crate) fn unix(path: &Path, audience: Audience) -> Result<Listener, BindError> {
     bind_unix(path, audience).map_err(|source| BindError {
         address: Address::Unix(path.to_owned()),
@@ -135,7 +141,9 @@ fn bind_unix(path: &Path, audience: Audience) -> io::Result<Listener> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => {}
         Err(error) => return Err(error),
     }
-    // Made beside and renamed, so that the socket never stands at its path without its permissions.
+
+    // Bind to a temporary path and rename it, so that the socket never appears at `path` with the
+    // wrong permissions.
     let beside = path.with_added_extension(std::process::id().to_string());
     let _ = fs::remove_file(&beside);
     let listener = UnixListener::bind(&beside)?;
@@ -143,6 +151,7 @@ fn bind_unix(path: &Path, audience: Audience) -> io::Result<Listener> {
     let placed = fs::set_permissions(&beside, mode)
         .and_then(|()| fs::rename(&beside, path))
         .and_then(|()| fs::symlink_metadata(path));
+
     match placed {
         Ok(placed) => {
             let path = path.to_owned();
@@ -161,14 +170,14 @@ impl Drop for SocketFile {
     fn drop(&mut self) {
         let is_ours = |found: fs::Metadata| found.ino() == self.inode;
         if fs::symlink_metadata(&self.path).is_ok_and(is_ours) {
-            // If this fails, a stale socket stays behind, which the next process replaces.
+            // A failure only leaves a stale socket, which the next process replaces.
             let _ = fs::remove_file(&self.path);
         }
     }
 }
 
 impl Listener {
-    /// Its address.
+    /// Returns the address that the listener is bound to.
     pub(crate) fn address(&self) -> Address {
         match self {
             Self::Tcp { address, .. } => Address::Tcp(*address),
@@ -176,7 +185,7 @@ impl Listener {
         }
     }
 
-    /// Its port; nothing for a Unix socket.
+    /// Returns the TCP port, or `None` for a Unix socket.
     pub(crate) fn port(&self) -> Option<u16> {
         match self {
             Self::Tcp { address, .. } => Some(address.port()),
@@ -184,11 +193,12 @@ impl Listener {
         }
     }
 
-    /// The next connection.
+    /// Polls for the next incoming connection.
     pub(crate) fn poll_accept(&self, cx: &mut Context<'_>) -> Poll<io::Result<Socket>> {
         match self {
             Self::Tcp { listener, .. } => listener.poll_accept(cx).map_ok(|(socket, _)| {
-                // Answers are written whole, so waiting for more bytes would only delay them. So does a failure of this call.
+                // Responses are written in one piece, so Nagle's algorithm would only delay them. A
+                // failure here costs nothing but that delay.
                 let _ = socket.set_nodelay(true);
                 Socket::Left(socket)
             }),

@@ -1,28 +1,30 @@
-//! Buffers that connections take while they work and give back when they wait.
+//! A pool of buffers, which connections take while they are active and return while they wait.
 
 use std::cell::RefCell;
 
-/// The most buffers that are kept.
+/// The maximum number of buffers in the pool.
 const MAX_SPARE: usize = 64;
-/// A buffer that grew beyond this is not kept.
+/// A buffer that has grown beyond this capacity is dropped instead of being pooled.
 const KEPT_CAPACITY: usize = 8 * 1024;
-/// The capacity of a new buffer, which is enough for nearly every request and answer.
+/// The capacity of a new buffer, which is enough for nearly all requests and responses.
 const NEW_CAPACITY: usize = 2 * 1024;
 
-/// Spare buffers, all empty. Connections that wait have none, so the memory follows the work and not the connections.
+/// A pool of empty buffers. Waiting connections hold none, so memory use depends on the load rather
+/// than on the number of connections.
 #[derive(Debug, Default)]
 pub(crate) struct Pool {
     spare: RefCell<Vec<Vec<u8>>>,
 }
 
 impl Pool {
-    /// An empty buffer.
+    /// Returns an empty buffer, allocating one if the pool is empty.
     pub(crate) fn take(&self) -> Vec<u8> {
         let spare = self.spare.borrow_mut().pop();
         spare.unwrap_or_else(|| Vec::with_capacity(NEW_CAPACITY))
     }
 
-    /// Gives a buffer back. Its content is dropped.
+    /// Clears a buffer and returns it to the pool. It is dropped instead if the pool is full or its
+    /// capacity is unsuitable.
     pub(crate) fn give(&self, mut buffer: Vec<u8>) {
         let mut spare = self.spare.borrow_mut();
         let fits = (NEW_CAPACITY..=KEPT_CAPACITY).contains(&buffer.capacity());

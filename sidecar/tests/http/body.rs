@@ -1,4 +1,4 @@
-//! Bodies of requests: fields, types, lengths and encodings.
+//! Request bodies: their fields, types, lengths and encodings.
 
 use std::time::Duration;
 
@@ -9,7 +9,7 @@ use crate::{
 
 const PATH: &str = "/v1/locks/p/k";
 
-/// Sends a body of bytes with this Content-Type line.
+/// Sends an acquire with a raw body. `content_type` is a complete header line, or empty for none.
 fn send(sidecar: &Sidecar, content_type: &str, body: &[u8]) -> Answer {
     let length = body.len();
     let head = format!(
@@ -21,6 +21,7 @@ fn send(sidecar: &Sidecar, content_type: &str, body: &[u8]) -> Answer {
         .answer()
 }
 
+/// Sends a JSON body that must be rejected, and returns the status and the problem code.
 fn json(sidecar: &Sidecar, body: impl AsRef<[u8]>) -> (u16, String) {
     let answer = send(sidecar, "Content-Type: application/json\r\n", body.as_ref());
     (answer.status, answer.code())
@@ -44,6 +45,7 @@ fn a_body_of_no_or_another_type_is_415() {
             "{line}"
         );
     }
+
     for line in [
         "Content-Type: application/json\r\n",
         "Content-Type: Application/JSON; charset=UTF-8\r\n",
@@ -53,9 +55,10 @@ fn a_body_of_no_or_another_type_is_415() {
             "{line}"
         );
     }
+
     assert!(
         matches!(sidecar.call("POST", PATH, "").status, 200 | 423),
-        "no body needs no type"
+        "an empty body needs no content type"
     );
 }
 
@@ -106,6 +109,7 @@ fn lists_and_deep_nesting_are_4xx() {
     let sidecar = Sidecar::start();
     assert_eq!(json(&sidecar, "[]"), (422, "invalid_field".into()));
     assert_eq!(json(&sidecar, "null"), (422, "invalid_field".into()));
+
     let nested = "[".repeat(2_000) + &"]".repeat(2_000);
     assert!(matches!(json(&sidecar, nested).0, 400 | 422));
     let nested = "{\"ttl\":".repeat(500) + "1" + &"}".repeat(500);
@@ -132,6 +136,7 @@ fn a_ttl_that_is_refused_is_422_with_field_bound_and_example() {
             (422, "invalid_field"),
             "{ttl}"
         );
+
         let body = answer.json();
         assert_eq!(body["field"], "ttl");
         let detail = body["detail"].as_str().unwrap();
@@ -156,6 +161,8 @@ fn a_wait_above_the_policys_maximum_is_422() {
             .contains("longer than 60000ms"),
         "{body}"
     );
+
+    // The policy limits `maxHold` in the same way.
     let policy = POLICY.replace("maxTtl: 5m", "maxTtl: 5m, maxHold: 10m");
     let sidecar = Sidecar::with(&[("p", &policy)], |_| ());
     let answer = sidecar.call("POST", PATH, "{\"maxHold\":\"24h\"}");
@@ -181,6 +188,7 @@ fn other_fields_are_checked_too() {
         );
         assert_eq!(answer.json()["field"], field);
     }
+
     let long = format!("{{\"owner\":\"{}\"}}", "x".repeat(129));
     assert_eq!(sidecar.call("POST", PATH, &long).status, 422);
 }
@@ -217,13 +225,16 @@ fn a_body_over_32_kib_is_413_before_it_is_read() {
     assert_eq!((answer.status, &*answer.code()), (413, "body_too_large"));
     assert_eq!(answer.header("connection"), Some("close"));
     raw.shut().ends();
+
+    // The limit is exact.
     let most = format!("{{\"owner\":\"a\"{}}}", " ".repeat(32768 - 13));
     assert_eq!(sidecar.call("POST", PATH, &most).status, 200);
     let answer = sidecar.call("POST", PATH, &(most + " "));
     assert_eq!(answer.status, 413);
 }
 
-/// As many keys as one call may name, each as long as a key may be, and half of it escaped.
+/// The request has the maximum number of keys. Each has the maximum length, and about half of its
+/// bytes are written as JSON escapes.
 #[test]
 fn a_call_for_the_most_and_longest_keys_fits() {
     let sidecar = Sidecar::start();
@@ -232,6 +243,7 @@ fn a_call_for_the_most_and_longest_keys_fits() {
         .map(|n| format!("{n:02}{}", "\\u00e9".repeat(60) + &"k".repeat(131)))
         .collect();
     let body = format!("{{\"keys\":[\"{}\"]}}", keys.join("\",\""));
+
     assert!(body.len() > 31_000, "{}", body.len());
     let answer = sidecar.call("POST", name, &body);
     assert_eq!(answer.status, 200, "{}", answer.body);
@@ -243,10 +255,11 @@ fn a_chunked_body_without_end_is_413_and_closed() {
     let mut raw = sidecar.connect();
     raw.send(format!("POST {PATH} HTTP/1.1\r\nHost: localhost\r\nContent-Type: application/json\r\nTransfer-Encoding: chunked\r\n\r\n"));
     let chunk = format!("40\r\n{}\r\n", " ".repeat(64));
+
     let mut sent = 0;
     while raw.try_send(&chunk) {
         sent += chunk.len();
-        assert!(sent < 64 << 20, "it reads for ever");
+        assert!(sent < 64 << 20, "the sidecar never stops reading");
         if sent == 600 * chunk.len() {
             let answer = raw.answer();
             assert_eq!((answer.status, &*answer.code()), (413, "body_too_large"));
@@ -262,10 +275,12 @@ fn a_chunked_body_is_read_and_the_next_request_too() {
         "POST {PATH} HTTP/1.1\r\nHost: localhost\r\nContent-Type: application/json\r\nTransfer-Encoding: chunked\r\n\r\n"
     );
     let body = "9\r\n{\"owner\":\r\n4\r\n\"me\"\r\n1\r\n}\r\n0\r\n\r\n";
+
     raw.send(head + body + &request("GET", PATH, "", ""));
     assert_eq!(raw.answer().status, 200);
     assert_eq!(raw.answer().json()["owner"], "me");
-    // The same, a byte at a time.
+
+    // Send the same body again, one byte at a time.
     let head = "POST /v1/locks/p/other HTTP/1.1\r\nHost: localhost\r\nContent-Type: application/json\r\nTransfer-Encoding: chunked\r\n\r\n";
     for byte in (head.to_owned() + body).bytes() {
         raw.send([byte]);
@@ -288,6 +303,7 @@ fn a_body_of_a_byte_a_second_is_408() {
         raw.send(format!(
             "POST {PATH} HTTP/1.1\r\nHost: localhost\r\nContent-Type: application/json\r\n{framing}"
         ));
+
         let mut sent = 0;
         while sent < 8 && raw.is_silent(Duration::from_secs(1)) {
             raw.try_send(" ");
@@ -295,7 +311,9 @@ fn a_body_of_a_byte_a_second_is_408() {
         }
         assert!((4..8).contains(&sent), "closed after {sent} s");
     }
-    // is_silent() took the first byte of the answer; the rest follows.
+
+    // `is_silent_for` has consumed the first byte of the responses above, so check the response on
+    // a new connection.
     let mut raw = sidecar.connect();
     raw.send(format!(
         "POST {PATH} HTTP/1.1\r\nHost: localhost\r\nContent-Length: 5\r\n\r\n"
@@ -312,14 +330,16 @@ fn a_caller_that_expects_100_gets_it() {
     raw.send(format!("POST {PATH} HTTP/1.1\r\nHost: localhost\r\nContent-Type: application/json\r\nContent-Length: 2\r\nExpect: 100-continue\r\n\r\n"));
     assert_eq!(raw.until(b"\r\n\r\n"), "HTTP/1.1 100 Continue\r\n\r\n");
     assert_eq!(raw.send("{}").answer().status, 200);
+
     let too_large = format!(
         "POST {PATH} HTTP/1.1\r\nHost: localhost\r\nContent-Length: 50000\r\nExpect: 100-continue\r\n\r\n"
     );
     assert_eq!(
         sidecar.connect().send(too_large).answer().status,
         413,
-        "not asked for what is refused"
+        "no `100 Continue` for a body that would be rejected"
     );
+
     let unknown = format!("POST {PATH} HTTP/1.1\r\nHost: localhost\r\nExpect: tea\r\n\r\n");
     let answer = sidecar.connect().send(unknown).answer();
     assert_eq!(
@@ -357,8 +377,11 @@ fn null_stands_for_an_absent_field() {
         (&grant["ttlMs"], &grant["mode"]),
         (&10_000.into(), &"exclusive".into())
     );
+
     let renew = format!("/v1/leases/{}/renew", grant["leaseId"].as_str().unwrap());
     assert_eq!(sidecar.call("POST", &renew, "{\"ttl\":null}").status, 200);
+
+    // A required field must not be null.
     for (path, body, field) in [
         ("/v1/locks/p", "{\"keys\":null}", "keys"),
         ("/v1/locks/p", "{\"keys\":[null]}", "keys"),
@@ -377,6 +400,7 @@ fn extensions_trailers_and_the_identity_encoding_change_nothing() {
     let sidecar = Sidecar::start();
     let head = "POST /v1/locks/p/chunks HTTP/1.1\r\nHost: localhost\r\nContent-Type: application/json\r\nContent-Encoding: identity\r\nTransfer-Encoding: chunked\r\nTrailer: X-Sum\r\n\r\n";
     let body = "e;name=\"v\"\r\n{\"owner\":\"me\"}\r\n0\r\nX-Sum: 1\r\n\r\n";
+
     let mut raw = sidecar.connect();
     raw.send(head.to_owned() + body);
     assert_eq!(raw.answer().status, 200);

@@ -1,4 +1,5 @@
-//! Law 6 at the API: everything is bounded, and at the bound other callers are served.
+//! Resource limits of the API. Everything is bounded, and reaching a limit must not lock out other
+//! callers (invariant: Bounded resources).
 
 use std::{net::TcpStream, time::Duration};
 
@@ -7,7 +8,7 @@ use crate::{
     sidecar::{POLICY, Sidecar},
 };
 
-/// The resident memory of the process in bytes.
+/// Returns the sidecar's resident memory in bytes.
 fn resident(sidecar: &Sidecar) -> usize {
     let pages = std::fs::read_to_string(format!("/proc/{}/statm", sidecar.process.id())).unwrap();
     pages.split(' ').nth(1).unwrap().parse::<usize>().unwrap() * 4096
@@ -19,14 +20,17 @@ fn open_files(sidecar: &Sidecar) -> usize {
         .count()
 }
 
-/// This process needs a file for each connection that it opens.
+/// Raises this process's limit of open files, because each connection that a test opens needs a
+/// file descriptor.
 fn allow_files(count: u64) {
     use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+
     let maximum = getrlimit(Resource::Nofile).maximum;
     assert!(
         maximum.is_none_or(|maximum| maximum >= count),
         "this test needs `ulimit -Hn` {count} or more"
     );
+
     setrlimit(
         Resource::Nofile,
         Rlimit {
@@ -45,17 +49,24 @@ fn of_5000_idle_connections_the_newest_stay_and_others_are_served() {
     let idle: Vec<TcpStream> = (0..5_000)
         .map(|_| TcpStream::connect(sidecar.address).unwrap())
         .collect();
+
     assert_eq!(sidecar.call("GET", "/v1/locks/p", "").status, 200);
-    sidecar.eventually("idle ones are closed", |sidecar| {
+    sidecar.eventually("idle connections are closed", |sidecar| {
         open_files(sidecar) < 1_200
     });
+
     let closed = idle.iter().take(3_000).filter(|socket| {
         socket
             .set_read_timeout(Some(Duration::from_secs(5)))
             .unwrap();
         matches!(std::io::Read::read(&mut &**socket, &mut [0]), Ok(0))
     });
-    assert_eq!(closed.count(), 3_000, "the oldest");
+    assert_eq!(
+        closed.count(),
+        3_000,
+        "the oldest connections are closed first"
+    );
+
     let newest = idle.last().unwrap();
     std::io::Write::write_all(
         &mut &*newest,
@@ -66,7 +77,8 @@ fn of_5000_idle_connections_the_newest_stay_and_others_are_served() {
         .set_read_timeout(Some(Duration::from_secs(5)))
         .unwrap();
     assert!(std::io::Read::read(&mut &*newest, &mut [0; 9]).unwrap() > 0);
-    // The first connection was the oldest.
+
+    // The first connection was the oldest of all, so it has been closed too.
     active.ends();
 }
 
@@ -76,18 +88,21 @@ fn a_connection_that_works_is_not_closed_for_idle_ones() {
     sidecar.acquire("p/k", "");
     let mut waiting = sidecar.connect();
     waiting.send(request("POST", "/v1/locks/p/k", "", "{\"wait\":\"1m\"}"));
-    sidecar.eventually("it waits", |sidecar| sidecar.waiters("p") == 1);
+    sidecar.eventually("the caller is queued", |sidecar| sidecar.waiters("p") == 1);
+
     let idle: Vec<TcpStream> = (0..1_500)
         .map(|_| TcpStream::connect(sidecar.address).unwrap())
         .collect();
-    sidecar.eventually("idle ones are closed", |sidecar| {
+    sidecar.eventually("idle connections are closed", |sidecar| {
         open_files(sidecar) < 1_200
     });
+
     assert_eq!(sidecar.waiters("p"), 1);
     drop(idle);
 }
 
-/// S12: with 64 files it refuses, and neither panics nor spins.
+/// With a limit of 64 file descriptors, the sidecar must refuse the excess connections without
+/// panicking or busy-looping.
 #[test]
 fn with_few_files_the_rest_is_refused_and_it_goes_on() {
     let sidecar = Sidecar::with(&[("p", POLICY)], |command| {
@@ -98,6 +113,7 @@ fn with_few_files_the_rest_is_refused_and_it_goes_on() {
     });
     sidecar.acquire("p/k", "");
     let wait = request("POST", "/v1/locks/p/k", "", "{\"wait\":\"1m\"}");
+
     let mut waiting: Vec<Raw> = Vec::new();
     let mut refused = 0;
     for _ in 0..100 {
@@ -110,20 +126,24 @@ fn with_few_files_the_rest_is_refused_and_it_goes_on() {
     }
     assert!(
         refused > 50 && waiting.len() >= 16,
-        "{refused} refused, {} wait",
+        "{refused} refused, {} waiting",
         waiting.len()
     );
+
     let answer = sidecar.connect().answer();
     assert_eq!((answer.status, &*answer.code()), (429, "limit_reached"));
     assert_eq!(answer.json()["reason"], "connections");
+
     waiting.clear();
-    sidecar.eventually("they are forgotten", |sidecar| {
+    sidecar.eventually("connections are accepted again", |sidecar| {
         let mut raw = sidecar.connect();
         raw.try_send(request("GET", "/v1/locks/p", "", ""))
             && raw
                 .answer_or_end()
                 .is_some_and(|answer| answer.status == 200)
     });
+
+    // The sum of `utime` and `stime`, in clock ticks.
     let cpu = || {
         let stat = std::fs::read_to_string(format!("/proc/{}/stat", sidecar.process.id())).unwrap();
         let fields: Vec<u64> = stat
@@ -137,9 +157,10 @@ fn with_few_files_the_rest_is_refused_and_it_goes_on() {
             .collect();
         fields[0] + fields[1]
     };
+
     let before = cpu();
     std::thread::sleep(Duration::from_secs(1));
-    assert!(cpu() - before < 50, "it spins");
+    assert!(cpu() - before < 50, "the sidecar is in a busy loop");
 }
 
 #[test]
@@ -147,12 +168,16 @@ fn waiters_beyond_the_policys_bound_are_429() {
     let policy = POLICY.replace("keys: {", "keys: {maxWaiters: 2, ");
     let narrow = POLICY.replace("keys: {", "keys: {maxHeld: 2, ");
     let sidecar = Sidecar::with(&[("p", &policy), ("narrow", &narrow)], |_| ());
+
     sidecar.acquire("p/k", "");
     let mut waiting = [sidecar.connect(), sidecar.connect()];
     for raw in &mut waiting {
         raw.send(request("POST", "/v1/locks/p/k", "", "{\"wait\":\"1m\"}"));
     }
-    sidecar.eventually("two wait", |sidecar| sidecar.waiters("p") == 2);
+    sidecar.eventually("both callers are queued", |sidecar| {
+        sidecar.waiters("p") == 2
+    });
+
     let answer = sidecar.call("POST", "/v1/locks/p/k", "{\"wait\":\"1m\"}");
     assert_eq!((answer.status, &*answer.code()), (429, "limit_reached"));
     assert_eq!(
@@ -163,6 +188,7 @@ fn waiters_beyond_the_policys_bound_are_429() {
         (Some("max_waiters"), Some(2))
     );
     assert!(answer.header("retry-after").is_some());
+
     sidecar.acquire("narrow/a", "");
     sidecar.acquire("narrow/b", "");
     let answer = sidecar.call("POST", "/v1/locks/narrow/c", "");
@@ -172,7 +198,7 @@ fn waiters_beyond_the_policys_bound_are_429() {
     );
 }
 
-/// "10,000 parked waiters <= 12 KB each", with a tenth of them.
+/// The target is at most 12 KB for each of 10,000 waiters. This test measures it with 1,000.
 #[test]
 fn a_waiter_costs_less_than_12_kb() {
     allow_files(8_192);
@@ -184,6 +210,7 @@ fn a_waiter_costs_less_than_12_kb() {
         "User-Agent: test\r\nAccept: */*\r\n",
         "{\"wait\":\"1m\"}",
     );
+
     let before = resident(&sidecar);
     let waiting: Vec<Raw> = (0..1_000)
         .map(|_| {
@@ -192,14 +219,19 @@ fn a_waiter_costs_less_than_12_kb() {
             raw
         })
         .collect();
-    sidecar.eventually("all wait", |sidecar| sidecar.waiters("p") == 1_000);
+    sidecar.eventually("all callers are queued", |sidecar| {
+        sidecar.waiters("p") == 1_000
+    });
+
     let each = resident(&sidecar).saturating_sub(before) / 1_000;
     assert!(each < 12 * 1024, "{each} B");
+
     drop(waiting);
-    sidecar.eventually("nobody waits", |sidecar| sidecar.waiters("p") == 0);
+    sidecar.eventually("the queue is empty", |sidecar| sidecar.waiters("p") == 0);
 }
 
-/// A hundred thousand distinct keys leave neither memory nor metric series.
+/// After 100,000 distinct keys, neither memory usage nor the number of metric series may have kept
+/// growing.
 #[test]
 fn many_distinct_keys_leave_nothing_behind() {
     let sidecar = Sidecar::start();
@@ -217,6 +249,7 @@ fn many_distinct_keys_leave_nothing_behind() {
                 .map(|n| request("POST", &format!("/v1/locks/p/key/{n}"), "", ""))
                 .collect();
             raw.send(acquires);
+
             let releases: String = (0..500)
                 .map(|_| {
                     format!(
@@ -232,10 +265,14 @@ fn many_distinct_keys_leave_nothing_behind() {
             }
         }
     };
+
+    // The first cycle warms up the allocator and the metrics.
     cycle(0);
-    let (memory, lines) = (resident(&sidecar), series());
+    let memory = resident(&sidecar);
+    let lines = series();
+
     cycle(50_000);
     let grown = resident(&sidecar).saturating_sub(memory);
-    assert!(grown < 16 << 20, "{grown} B more");
+    assert!(grown < 16 << 20, "memory grew by {grown} B");
     assert_eq!(series(), lines);
 }

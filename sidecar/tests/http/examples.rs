@@ -1,4 +1,4 @@
-//! The examples of `docs/api.md`: every command is run, and every answer compared.
+//! Runs every example command in `docs/api.md`, and compares its output with the documented one.
 
 use std::{path::Path, process::Command};
 
@@ -9,29 +9,31 @@ use crate::{
     sidecar::{POLICY, Sidecar},
 };
 
+/// Printed after each command, to separate the outputs.
 const MARK: &str = "=== next ===";
 
-/// The commands of the document with their output, in order.
+/// Returns the commands in the document's `console` blocks, each with its expected output.
 fn examples(text: &str) -> Vec<(&str, String)> {
     let mut examples = Vec::new();
     let blocks = text
         .split("```console\n")
         .skip(1)
         .map(|block| block.split("```").next().unwrap());
+
     for line in blocks.flat_map(str::lines) {
         if let Some(command) = line.strip_prefix("$ ") {
             examples.push((command, String::new()));
         } else {
             let (_, said): &mut (&str, String) = examples.last_mut().unwrap();
             *said += line;
-            *said += "
-";
+            *said += "\n";
         }
     }
+
     examples
 }
 
-/// An answer without the parts that differ each time.
+/// Replaces the parts of a command's output that differ between runs.
 fn settled(said: &str) -> String {
     let line = |line: &str| {
         let (before, json) = line
@@ -45,6 +47,7 @@ fn settled(said: &str) -> String {
             Err(_) => format!("{line}\n"),
         }
     };
+
     said.trim().lines().map(line).collect()
 }
 
@@ -57,22 +60,24 @@ fn every_example_of_the_reference_is_true() {
     let text = std::fs::read_to_string(path).unwrap();
     let examples = examples(&text);
     assert!(examples.len() > 15);
+
+    // The commands run in a single shell, because later ones use the variables of earlier ones.
     let mut script = String::new();
     for (command, _) in &examples {
         script += command;
-        script += "
-echo '";
+        script += "\necho '";
         script += MARK;
-        script += "'
-";
+        script += "'\n";
     }
     let script = script.replace(
         "localhost:4600",
         &format!("localhost:{}", sidecar.address.port()),
     );
+
     let ran = Command::new("bash").arg("-c").arg(script).output().unwrap();
     let said = String::from_utf8(ran.stdout).unwrap();
     let said: Vec<&str> = said.split(&format!("{MARK}\n")).collect();
+
     for ((command, expected), said) in examples.iter().zip(&said) {
         assert_eq!(settled(said), settled(expected), "{command}");
     }

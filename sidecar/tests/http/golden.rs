@@ -1,4 +1,5 @@
-//! The exact text of answers. Clients parse them, so they must not change by accident.
+//! The exact content of the API's responses. Clients parse them, so they must not change by
+//! accident.
 
 use std::path::PathBuf;
 
@@ -9,7 +10,7 @@ use crate::{
     sidecar::{POLICY, Sidecar},
 };
 
-/// Replaces times, tokens and ids, which differ each time.
+/// Replaces the times, tokens and ids in a JSON value, because they differ between runs.
 pub(crate) fn settle(value: &mut Value) {
     match value {
         Value::Object(fields) => {
@@ -28,8 +29,10 @@ pub(crate) fn settle(value: &mut Value) {
     }
 }
 
+/// Formats a response as one section of the golden file.
 fn shown(name: &str, answer: &Answer) -> String {
     let mut text = format!("## {name}\n{}\n", answer.status);
+
     for header in ["content-type", "allow", "www-authenticate", "connection"] {
         if let Some(value) = answer.header(header) {
             text.extend([header, ": ", value, "\n"]);
@@ -38,12 +41,14 @@ fn shown(name: &str, answer: &Answer) -> String {
     if answer.header("retry-after").is_some() {
         text += "retry-after: N\n";
     }
+
     if !answer.body.is_empty() {
         let mut body = answer.json();
         settle(&mut body);
         text += &serde_json::to_string_pretty(&body).unwrap();
         text += "\n";
     }
+
     text + "\n"
 }
 
@@ -61,140 +66,167 @@ fn answers_match_the_golden_file() {
             command.arg("--token-file").arg(path);
         },
     );
+
     let mut text = String::new();
-    let mut tell = |name: &str, answer: Answer| {
+    let mut record = |name: &str, answer: Answer| {
         text += &shown(name, &answer);
         answer
     };
-    let grant = tell(
+    record_lease_lifecycle(&sidecar, &mut record);
+    record_api_errors(&sidecar, &mut record);
+    record_protocol_errors(&sidecar, &mut record);
+
+    compare("answers.md", &text);
+}
+
+/// Records the responses of the successful calls, and of the conflicts that they cause.
+fn record_lease_lifecycle(sidecar: &Sidecar, record: &mut impl FnMut(&str, Answer) -> Answer) {
+    let grant = record(
         "acquire",
         sidecar.call("POST", "/v1/locks/p/k", "{\"owner\":\"me\"}"),
     )
     .json();
     let lease = format!("/v1/leases/{}", grant["leaseId"].as_str().unwrap());
-    let several = tell(
+    let several = record(
         "acquire several",
         sidecar.call("POST", "/v1/locks/p", "{\"keys\":[\"b\",\"a\"]}"),
     )
     .json();
     let several = format!("/v1/leases/{}", several["leaseId"].as_str().unwrap());
-    tell("lease", sidecar.call("GET", &lease, ""));
-    tell("lease of several", sidecar.call("GET", &several, ""));
-    tell("renew", sidecar.call("POST", &format!("{lease}/renew"), ""));
-    tell("key", sidecar.call("GET", "/v1/locks/p/k", ""));
-    tell("list", sidecar.call("GET", "/v1/locks/p", ""));
-    tell(
+
+    record("lease", sidecar.call("GET", &lease, ""));
+    record("lease of several", sidecar.call("GET", &several, ""));
+    record("renew", sidecar.call("POST", &format!("{lease}/renew"), ""));
+    record("key", sidecar.call("GET", "/v1/locks/p/k", ""));
+    record("list", sidecar.call("GET", "/v1/locks/p", ""));
+
+    record(
         "fence",
         sidecar.call("POST", "/v1/fences/p/f", "{\"fencingToken\":7}"),
     );
-    tell(
+    record(
         "stale_token",
         sidecar.call("POST", "/v1/fences/p/f", "{\"fencingToken\":6}"),
     );
+
     let run = sidecar.call("POST", "/v1/once/p/run", "").json();
     let run = format!("/v1/leases/{}?done=true", run["leaseId"].as_str().unwrap());
-    tell("done", sidecar.call("DELETE", &run, ""));
-    tell("already_done", sidecar.call("POST", "/v1/once/p/run", ""));
-    tell(
+    record("done", sidecar.call("DELETE", &run, ""));
+    record("already_done", sidecar.call("POST", "/v1/once/p/run", ""));
+    record(
         "done without once",
         sidecar.call("DELETE", &format!("{lease}?done=true"), ""),
     );
-    tell("held", sidecar.call("POST", "/v1/locks/p/k", ""));
-    tell(
+
+    record("held", sidecar.call("POST", "/v1/locks/p/k", ""));
+    record(
         "idempotent",
         sidecar
             .connect()
             .call_with("POST", "/v1/locks/p/i", "Idempotency-Key: i\r\n", ""),
     );
-    tell(
+    record(
         "idempotency_mismatch",
         sidecar
             .connect()
             .call_with("POST", "/v1/locks/p/j", "Idempotency-Key: i\r\n", ""),
     );
-    tell("release", sidecar.call("DELETE", &several, ""));
-    tell("lease_released", sidecar.call("DELETE", &several, ""));
+
+    record("release", sidecar.call("DELETE", &several, ""));
+    record("lease_released", sidecar.call("DELETE", &several, ""));
+
     let short = sidecar.acquire("p/s", "{\"ttl\":\"200ms\",\"renew\":\"manual\"}");
     let short = format!("/v1/leases/{}", short["leaseId"].as_str().unwrap());
-    sidecar.eventually("it is lost", |sidecar| {
+    sidecar.eventually("the lease is lost", |sidecar| {
         sidecar.call("GET", &short, "").status == 410
     });
-    tell("lease_lost", sidecar.call("GET", &short, ""));
-    tell("unknown_lease", sidecar.call("GET", "/v1/leases/x", ""));
-    tell("unknown_policy", sidecar.call("GET", "/v1/locks/x", ""));
-    tell("ambiguous_policy", sidecar.call("GET", "/v1/locks/-", ""));
-    tell("unauthorized", sidecar.call("GET", "/v1/locks/guarded", ""));
-    tell(
+    record("lease_lost", sidecar.call("GET", &short, ""));
+}
+
+/// Records the errors for well-formed HTTP requests that the API rejects.
+fn record_api_errors(sidecar: &Sidecar, record: &mut impl FnMut(&str, Answer) -> Answer) {
+    record("unknown_lease", sidecar.call("GET", "/v1/leases/x", ""));
+    record("unknown_policy", sidecar.call("GET", "/v1/locks/x", ""));
+    record("ambiguous_policy", sidecar.call("GET", "/v1/locks/-", ""));
+    record("unauthorized", sidecar.call("GET", "/v1/locks/guarded", ""));
+    record(
         "key_not_allowed",
         sidecar.call("POST", "/v1/locks/narrow/b", ""),
     );
+
     sidecar.acquire("narrow/a/1", "");
-    tell(
+    record(
         "limit_reached",
         sidecar.call("POST", "/v1/locks/narrow/a/2", ""),
     );
-    tell("unknown_path", sidecar.call("GET", "/", ""));
-    tell("method_not_allowed", sidecar.call("PUT", "/v1/locks/p", ""));
-    tell("invalid_key", sidecar.call("GET", "/v1/locks/p/..", ""));
-    tell(
+
+    record("unknown_path", sidecar.call("GET", "/", ""));
+    record("method_not_allowed", sidecar.call("PUT", "/v1/locks/p", ""));
+    record("invalid_key", sidecar.call("GET", "/v1/locks/p/..", ""));
+    record(
         "invalid_parameter",
         sidecar.call("GET", "/v1/locks/p?x", ""),
     );
-    tell("invalid_json", sidecar.call("POST", "/v1/locks/p/x", "{"));
-    tell(
+
+    record("invalid_json", sidecar.call("POST", "/v1/locks/p/x", "{"));
+    record(
         "invalid_field",
         sidecar.call("POST", "/v1/locks/p/x", "{\"ttl\":\"1x\"}"),
     );
-    tell(
+    record(
         "invalid_field of the policy",
         sidecar.call("POST", "/v1/locks/p/x", "{\"ttl\":\"1h\"}"),
     );
-    tell(
+    record(
         "unknown_field",
         sidecar.call("POST", "/v1/locks/p/x", "{\"x\":1}"),
     );
-    tell(
+    record(
         "duplicate_field",
         sidecar.call("POST", "/v1/locks/p/x", "{\"ttl\":\"1s\",\"ttl\":\"1s\"}"),
     );
+}
+
+/// Records the errors for requests that are rejected because of their HTTP syntax, headers or size.
+fn record_protocol_errors(sidecar: &Sidecar, record: &mut impl FnMut(&str, Answer) -> Answer) {
     let raw = |bytes: &str| sidecar.connect().send(bytes).answer();
-    tell(
+
+    record(
         "unsupported_media_type",
         raw("POST /v1/locks/p/x HTTP/1.1\r\nHost: localhost\r\nContent-Length: 2\r\n\r\n{}"),
     );
-    tell(
+    record(
         "malformed_request",
         raw("GET / HTTP/1.1\r\nHost : localhost\r\n\r\n"),
     );
-    tell(
+    record(
         "browser_refused",
         raw(&request("GET", "/", "Origin: x\r\n", "")),
     );
-    tell(
+    record(
         "misdirected_request",
         raw("GET / HTTP/1.1\r\nHost: example.com\r\n\r\n"),
     );
-    tell(
+    record(
         "body_too_large",
         raw("GET / HTTP/1.1\r\nHost: localhost\r\nContent-Length: 50000\r\n\r\n"),
     );
-    tell("uri_too_long", raw(&format!("GET /{}", "x".repeat(9_000))));
-    tell(
+    record("uri_too_long", raw(&format!("GET /{}", "x".repeat(9_000))));
+    record(
         "headers_too_large",
         raw(&request("GET", "/", &"A: b\r\n".repeat(70), "")),
     );
-    tell(
+    record(
         "expectation_failed",
         raw(&request("GET", "/", "Expect: x\r\n", "")),
     );
-    tell(
+    record(
         "http_version_not_supported",
         raw("GET / HTTP/2.0\r\nHost: localhost\r\n\r\n"),
     );
-    compare("answers.md", &text);
 }
 
-/// Compares a text with the file of this name in `tests/golden`.
+/// Asserts that `text` matches the file `name` in `tests/golden`.
 pub(crate) fn compare(name: &str, text: &str) {
     let folder = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("tests/golden");
     expect_test::expect_file![folder.join(name)].assert_eq(text);

@@ -1,4 +1,4 @@
-//! Keys in paths: their characters, lengths and encodings.
+//! Keys in request paths: the allowed characters, lengths and encodings.
 
 use crate::{
     raw::request,
@@ -10,6 +10,7 @@ fn a_key_with_slashes_is_one_key_however_it_is_written() {
     let sidecar = Sidecar::start();
     let grant = sidecar.acquire("p/account/42", "");
     assert_eq!(grant["key"], "account/42");
+
     for path in ["account%2F42", "account%2f42", "%61ccount/42"] {
         let answer = sidecar.call("POST", &format!("/v1/locks/p/{path}"), "");
         assert_eq!((answer.status, &*answer.code()), (423, "held"), "{path}");
@@ -26,6 +27,7 @@ fn a_key_with_slashes_is_one_key_however_it_is_written() {
 fn an_invalid_key_is_400() {
     let sidecar = Sidecar::start();
     let long = "x".repeat(254);
+
     for key in [
         "",
         ".",
@@ -61,6 +63,7 @@ fn an_invalid_key_is_400() {
             } else {
                 ""
             };
+
             let answer = sidecar.call(method, &format!("{path}{key}"), body);
             assert_eq!(
                 (answer.status, &*answer.code()),
@@ -69,6 +72,8 @@ fn an_invalid_key_is_400() {
             );
         }
     }
+
+    // A key of the maximum length is accepted.
     assert_eq!(
         sidecar.acquire(&format!("p/{}", "x".repeat(253)), "")["fencingToken"]
             .as_u64()
@@ -77,10 +82,12 @@ fn an_invalid_key_is_400() {
     );
 }
 
-/// Each key is held while the next is taken, so two keys that were the same would show.
+/// Each key stays held while the next ones are acquired, so an acquire would fail if two paths
+/// named the same key.
 #[test]
 fn any_other_text_is_a_key_of_its_own() {
     let sidecar = Sidecar::start();
+
     for (path, key) in [
         ("ann+x@example.com", "ann+x@example.com"),
         ("ann%20x@example.com", "ann x@example.com"),
@@ -103,7 +110,8 @@ fn any_other_text_is_a_key_of_its_own() {
     ] {
         let path = format!("p/{path}");
         assert_eq!(sidecar.acquire(&path, "")["key"], key);
-        // The same in a body, without any encoding.
+
+        // In a JSON body, the same key needs no percent-encoding.
         let body = serde_json::json!({ "keys": [key] }).to_string();
         let answer = sidecar.call("POST", "/v1/locks/p", &body);
         assert_eq!((answer.status, &answer.json()["key"]), (423, &key.into()));
@@ -113,8 +121,10 @@ fn any_other_text_is_a_key_of_its_own() {
 #[test]
 fn a_slash_that_may_be_lost_is_refused_with_the_remedy() {
     let sidecar = Sidecar::start();
+
     let answer = sidecar.call("POST", "/v1/locks/p/https://example.com", "");
     assert_eq!((answer.status, &*answer.code()), (400, "invalid_key"));
+
     let detail = answer.json()["detail"].as_str().unwrap().to_owned();
     assert!(
         detail.contains("%2F") && detail.contains("JSON body"),
@@ -128,6 +138,7 @@ fn an_owner_may_have_any_letters() {
     sidecar.acquire("p/k", "{\"owner\":\"J\u{f6}rg \u{1f512}\"}");
     let holder = sidecar.call("POST", "/v1/locks/p/k", "").json();
     assert_eq!(holder["holder"]["owner"], "J\u{f6}rg \u{1f512}");
+
     let answer = sidecar.call("POST", "/v1/locks/p/x", "{\"owner\":\"a\\nb\"}");
     assert_eq!((answer.status, &*answer.code()), (422, "invalid_field"));
 }
@@ -153,9 +164,13 @@ fn a_target_over_8_kib_is_414() {
     let sidecar = Sidecar::start();
     let answer = sidecar.call("GET", &format!("/{}", "x".repeat(8 * 1024)), "");
     assert_eq!((answer.status, &*answer.code()), (414, "uri_too_long"));
+
+    // The limit also applies before the request line is complete.
     let without_end = format!("GET /{}", "x".repeat(9 * 1024));
     let answer = sidecar.connect().send(without_end).answer();
     assert_eq!((answer.status, &*answer.code()), (414, "uri_too_long"));
+
+    // A target of exactly 8 KiB is accepted.
     let answer = sidecar.call("GET", &format!("/{}", "x".repeat(8 * 1024 - 1)), "");
     assert_eq!((answer.status, &*answer.code()), (404, "unknown_path"));
 }
@@ -164,10 +179,12 @@ fn a_target_over_8_kib_is_414() {
 fn a_key_that_the_policy_does_not_allow_is_403() {
     let policy = POLICY.replace("'**'", "'account/*'");
     let sidecar = Sidecar::with(&[("p", &policy)], |_| ());
+
     assert_eq!(
         sidecar.call("POST", "/v1/locks/p/account/1", "").status,
         200
     );
+
     let answer = sidecar.call("POST", "/v1/locks/p/order/1", "");
     assert_eq!((answer.status, &*answer.code()), (403, "key_not_allowed"));
     assert!(

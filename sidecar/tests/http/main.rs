@@ -1,8 +1,9 @@
-//! The lock API over real sockets, byte by byte, against the program itself.
+//! Tests of the lock API. They start the real `pawl-sidecar` binary, and exchange raw bytes with it
+//! over real sockets.
 //!
-//! Golden bodies are in `tests/golden`; `make bless` regenerates them.
+//! The golden files are in `tests/golden`. Run `make bless` to regenerate them.
 
-#![allow(clippy::unwrap_used, clippy::panic, reason = "all of it is test")]
+#![allow(clippy::unwrap_used, clippy::panic, reason = "test code")]
 
 mod body;
 mod capacity;

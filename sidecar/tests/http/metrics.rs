@@ -1,4 +1,5 @@
-//! Names, types and labels of the metrics, which alerts and dashboards depend on.
+//! The names, types and labels of the metrics. Alerts and dashboards depend on them, so they are
+//! kept in a golden file.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -11,7 +12,7 @@ use crate::{
     sidecar::{POLICY, Sidecar},
 };
 
-/// A server that does not answer, because some metrics appear with the first error.
+/// A policy whose server is unreachable. Some metrics appear only after the first backend error.
 const AWAY: &str = "\
 apiVersion: pawl.dev/v1alpha1
 kind: LockPolicy
@@ -19,26 +20,31 @@ metadata: {name: away}
 spec: {backend: {redis: {url: 'redis://127.0.0.1:1'}}}
 ";
 
-/// One line a metric: its name, its type, and the labels of all its series.
+/// Reduces the output of `/metrics` to one line per metric, with its name, its type, and the labels
+/// of all its series.
 fn outline(text: &str) -> String {
     let types: BTreeMap<&str, &str> = text
         .lines()
         .filter_map(|line| line.strip_prefix("# TYPE ")?.split_once(' '))
         .collect();
+
     let mut labels: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
     for line in text.lines().filter(|line| !line.starts_with('#')) {
         let name = line.split(['{', ' ']).next().unwrap();
+        // The series of a histogram have suffixes that are not part of the metric's name.
         let family = ["_bucket", "_sum", "_count"]
             .iter()
             .filter_map(|suffix| name.strip_suffix(suffix))
             .find(|name| types.contains_key(name));
         let found = labels.entry(family.unwrap_or(name)).or_default();
+
         if let Some((_, rest)) = line.split_once('{') {
             let pairs = rest.split_once('}').unwrap().0.split("\",");
             found.extend(pairs.map(|pair| pair.split('=').next().unwrap()));
             found.remove("le");
         }
     }
+
     let mut outline = String::new();
     for (name, kind) in types {
         let labels: Vec<_> = labels[name].iter().copied().collect();
@@ -57,8 +63,10 @@ fn golden_metrics() {
         let mut admin = Raw::connect(sidecar.admin);
         admin.call("GET", "/metrics", "").body
     };
-    sidecar.eventually("a call failed", |_| {
+
+    sidecar.eventually("a backend call has failed", |_| {
         text().contains("pawl_backend_errors_total{")
     });
+
     compare("metrics.txt", &outline(&text()));
 }

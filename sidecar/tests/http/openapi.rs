@@ -1,4 +1,4 @@
-//! `docs/openapi.yaml` and `docs/errors.md` against the code and the running server.
+//! Checks `docs/openapi.yaml` and `docs/errors.md` against the code and a running sidecar.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -12,9 +12,9 @@ use serde_json::Value;
 
 use crate::sidecar::Sidecar;
 
-/// The version that the tests were written for.
+/// The pinned version of Schemathesis, which generates requests from an OpenAPI document.
 const SCHEMATHESIS: &str = "4.32.5";
-/// The time limit in seconds.
+/// The time limit of a Schemathesis run, in seconds.
 const BUDGET: &str = "90";
 
 fn root() -> PathBuf {
@@ -35,12 +35,13 @@ fn every_code_is_in_the_specification_and_nothing_else() {
     let listed: Vec<&str> = listed.iter().map(|code| code.as_str().unwrap()).collect();
     let known: Vec<&str> = Code::ALL.iter().map(|code| code.as_str()).collect();
     assert_eq!(listed, known);
-    // Each code is named by the responses that can carry it.
+
+    // Each code must also be mentioned in at least one response.
     let responses = spec["components"]["responses"].to_string();
     for code in known {
         assert!(
             responses.contains(&format!("`{code}`")),
-            "{code} is in no response"
+            "{code} is not mentioned in any response"
         );
     }
 }
@@ -58,6 +59,7 @@ fn every_code_is_explained_with_its_status_and_nothing_else() {
         .iter()
         .map(|code| (code.as_str(), code.status().as_u16()))
         .collect();
+
     assert_eq!(explained, known);
 }
 
@@ -71,10 +73,13 @@ fn the_specification_has_the_paths_and_methods_of_the_server() {
             .keys()
             .filter(|key| *key != "parameters");
         let specified: BTreeSet<String> = methods.map(|method| method.to_uppercase()).collect();
+
+        // A 405 response lists the supported methods in its `Allow` header.
         let path = path
             .replace("{policy}", "p")
             .replace("{key}", "a/b")
             .replace("{leaseId}", "x");
+
         let answer = sidecar.call("OPTIONS", &path, "");
         assert_eq!(answer.status, 405, "{path}");
         let served = answer
@@ -103,12 +108,14 @@ fn every_operation_says_how_it_fails() {
     }
 }
 
-/// Sends generated requests, valid and invalid, and sequences of them. Every answer must match the specification.
+/// Schemathesis sends generated requests, both valid and invalid, as well as sequences of them.
+/// Every response must match the specification.
 #[test]
 fn schemathesis_finds_nothing() {
     let policy = "backend: {memory: {}}\nacquire: {maxWait: 50ms}\nlease: {ttl: 1s, maxTtl: 2s, maxHold: 2s}\n";
     let sidecar = Sidecar::with(&[("p", policy)], |_| ());
     let root = root();
+
     let ran = Command::new(installed())
         .arg("--config-file")
         .arg(root.join("sidecar/tests/http/schemathesis.toml"))
@@ -129,6 +136,7 @@ fn schemathesis_finds_nothing() {
         .current_dir(sidecar.folder.path())
         .output()
         .unwrap();
+
     let said = String::from_utf8_lossy(&ran.stdout);
     assert!(
         ran.status.success(),
@@ -137,26 +145,29 @@ fn schemathesis_finds_nothing() {
     );
     assert!(
         said.contains("Tested: 10"),
-        "it tested every operation: {said}"
+        "every operation must be tested: {said}"
     );
     assert_eq!(
         sidecar.call("GET", "/v1/locks/p", "").status,
         200,
-        "and the server is still there"
+        "the sidecar must still be running"
     );
 }
 
-/// The program, in its own environment under `target/`.
+/// Installs Schemathesis into a virtual environment under `target/` if necessary, and returns the
+/// path of its executable.
 fn installed() -> PathBuf {
     let folder = root()
         .join("target")
         .join(format!("schemathesis-{SCHEMATHESIS}"));
     let program = folder.join("bin/st");
+
     if !program.exists() {
         run(Command::new("python3").args(["-m", "venv"]).arg(&folder));
         let package = format!("schemathesis=={SCHEMATHESIS}");
         run(Command::new(folder.join("bin/pip")).args(["install", "--quiet", &package]));
     }
+
     program
 }
 

@@ -1,4 +1,4 @@
-//! The fate of a lease whose owner dies, depending on the kind of request.
+//! What happens to a lease when its owner dies, depending on how the lease was requested.
 
 use std::{
     io::{BufRead, BufReader, Write},
@@ -24,18 +24,21 @@ fn is_held(sidecar: &Sidecar, key: &str) -> bool {
         == true
 }
 
-/// Asks for a lease, and leaves its answer unread in the socket, so that closing it resets the connection.
+/// Acquires a lease, but leaves the response unread in the socket. Closing the socket then resets
+/// the connection, as if the owner had crashed.
 fn unread_grant(sidecar: &Sidecar, key: &str, lines: &str) -> (TcpStream, Value) {
     let path = format!("/v1/locks/p/{key}");
     let (socket, answers) = unread(sidecar, &[request("POST", &path, lines, SHORT)], 1);
     (socket, answers[0].clone())
 }
 
-/// Sends requests at once, waits for this number of answers, and leaves them unread in the socket.
+/// Sends pipelined requests, and waits for `expected` responses. Returns their bodies, but only
+/// peeks at them, so they stay unread in the socket.
 fn unread(sidecar: &Sidecar, requests: &[String], expected: usize) -> (TcpStream, Vec<Value>) {
     let mut socket = TcpStream::connect(sidecar.address).unwrap();
     socket.set_read_timeout(Some(LONG)).unwrap();
     socket.write_all(requests.concat().as_bytes()).unwrap();
+
     let mut seen = [0; 4096];
     loop {
         let length = crate::raw::uninterrupted(|| socket.peek(&mut seen)).unwrap();
@@ -51,7 +54,8 @@ fn unread(sidecar: &Sidecar, requests: &[String], expected: usize) -> (TcpStream
     }
 }
 
-/// S4: no application may know the lease, so it is not renewed for ever, but it stands until the expiry in the answer.
+/// The application may never have learned of the lease, so the sidecar must not renew it
+/// indefinitely. The lease still lasts until the expiry in the response.
 #[test]
 fn a_lease_whose_grant_was_never_read_ends_with_its_ttl() {
     let sidecar = Sidecar::start();
@@ -60,8 +64,9 @@ fn a_lease_whose_grant_was_never_read_ends_with_its_ttl() {
         let start = clock.now();
         let (socket, grant) = unread_grant(&sidecar, key, lines);
         drop(socket);
+
         let told = Duration::from_millis(grant["expiresInMs"].as_u64().unwrap());
-        sidecar.eventually("it ends", |sidecar| !is_held(sidecar, key));
+        sidecar.eventually("the lease ends", |sidecar| !is_held(sidecar, key));
         let held = clock.now().saturating_since(start);
         assert!(held >= told, "{key}: {held:?}");
         assert!(held < Duration::from_secs(5), "{key}: {held:?}");
@@ -74,17 +79,21 @@ fn any_sign_of_life_starts_renewal_again() {
     let (socket, grant) = unread_grant(&sidecar, "k", "");
     drop(socket);
     std::thread::sleep(Duration::from_millis(300));
+
     let lease = format!("/v1/leases/{}", grant["leaseId"].as_str().unwrap());
     assert_eq!(sidecar.call("GET", &lease, "").status, 200);
+
     std::thread::sleep(Duration::from_millis(2_500));
     assert!(is_held(&sidecar, "k"), "renewed beyond its ttl");
 }
 
-/// The ways in which an owner gets its lease by a second connection, while the first one is reset.
+/// An owner can get its lease through a second connection, either by retrying with the same
+/// idempotency key or by using the lease id.
 #[test]
 fn the_reset_of_one_connection_ends_no_lease_that_is_known_on_another() {
     let sidecar = Sidecar::start();
     let keyed = "Idempotency-Key: a\r\n";
+
     let (first, grant) = unread_grant(&sidecar, "retried", keyed);
     let answer = sidecar
         .connect()
@@ -107,21 +116,28 @@ fn the_reset_of_one_connection_ends_no_lease_that_is_known_on_another() {
 fn a_lease_ends_when_every_connection_with_its_grant_was_reset() {
     let sidecar = Sidecar::start();
     let keyed = "Idempotency-Key: a\r\n";
+
     let (first, _) = unread_grant(&sidecar, "twice", keyed);
     let (second, _) = unread_grant(&sidecar, "twice", keyed);
+
     drop(first);
     std::thread::sleep(Duration::from_millis(1_500));
-    assert!(is_held(&sidecar, "twice"), "the second may read its answer");
-    drop(second);
-    sidecar.eventually("it ends", |sidecar| !is_held(sidecar, "twice"));
+    assert!(
+        is_held(&sidecar, "twice"),
+        "the second connection may still read the grant"
+    );
 
-    // The retry begins after the first connection was reset.
+    drop(second);
+    sidecar.eventually("the lease ends", |sidecar| !is_held(sidecar, "twice"));
+
+    // Here the retry starts only after the first connection was reset.
     drop(unread_grant(&sidecar, "late", "Idempotency-Key: b\r\n"));
     drop(unread_grant(&sidecar, "late", "Idempotency-Key: b\r\n"));
-    sidecar.eventually("it ends", |sidecar| !is_held(sidecar, "late"));
+    sidecar.eventually("the lease ends", |sidecar| !is_held(sidecar, "late"));
 }
 
-/// The later requests were sent before the grant was written, so they do not show that it was read.
+/// The later requests were sent before the sidecar wrote the grant, so they do not prove that the
+/// caller has read it.
 #[test]
 fn a_pipelined_request_is_no_sign_that_the_grant_before_it_was_read() {
     let sidecar = Sidecar::start();
@@ -130,30 +146,35 @@ fn a_pipelined_request_is_no_sign_that_the_grant_before_it_was_read() {
         request("POST", "/v1/locks/p/two", "", SHORT),
         request("GET", "/v1/locks/p/other", "", ""),
     ];
+
     drop(unread(&sidecar, &requests, 3));
     for key in ["one", "two"] {
-        sidecar.eventually("it ends", |sidecar| !is_held(sidecar, key));
+        sidecar.eventually("the lease ends", |sidecar| !is_held(sidecar, key));
     }
-    // The second request waits while its caller dies.
+
+    // The same applies if the second request is still waiting when the caller dies.
     sidecar.acquire("p/held", "");
     let wait = request("POST", "/v1/locks/p/held", "", "{\"wait\":\"1m\"}");
     let three = request("POST", "/v1/locks/p/three", "", SHORT);
     let (socket, _) = unread(&sidecar, &[three, wait], 1);
-    sidecar.eventually("it waits", |sidecar| sidecar.waiters("p") == 1);
+    sidecar.eventually("the caller is queued", |sidecar| sidecar.waiters("p") == 1);
     drop(socket);
-    sidecar.eventually("it ends", |sidecar| !is_held(sidecar, "three"));
+    sidecar.eventually("the lease ends", |sidecar| !is_held(sidecar, "three"));
 }
 
-/// Most clients close their connections in order, or keep them in a pool for later requests.
+/// Most clients either close their connections gracefully, or keep them in a pool for later
+/// requests.
 #[test]
 fn a_connection_that_is_closed_after_its_grant_was_read_ends_nothing() {
     let sidecar = Sidecar::start();
     sidecar.acquire("p/closed", SHORT);
+
+    // The reset comes after a later request, which shows that the grant was read.
     let mut pooled = sidecar.connect();
     assert_eq!(pooled.call("POST", "/v1/locks/p/pooled", SHORT).status, 200);
     pooled.send(request("GET", "/v1/locks/p/other", "", ""));
-    sidecar.eventually("it was answered", |_| true);
     std::thread::sleep(Duration::from_millis(100));
+
     drop(pooled);
     std::thread::sleep(Duration::from_millis(2_500));
     assert!(is_held(&sidecar, "closed") && is_held(&sidecar, "pooled"));
@@ -168,7 +189,8 @@ fn with_socket() -> Sidecar {
     })
 }
 
-/// Asks for a lease that is bound to this process, prints it, and lives until the process is killed.
+/// A Python script that acquires a lease with `"bind": "process"`, prints the status, closes the
+/// connection, and runs until it is killed.
 const HOLDER: &str = "\
 import http.client, socket, sys
 class Connection(http.client.HTTPConnection):
@@ -191,18 +213,25 @@ fn a_lease_that_is_bound_to_a_process_ends_with_it() {
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
         .spawn()
-        .expect("python3 runs: apt-get install python3");
+        .expect("this test needs python3: apt-get install python3");
+
     let mut answer = String::new();
     let said = holder.stdout.take().unwrap();
     BufReader::new(said).read_line(&mut answer).unwrap();
     assert_eq!(answer.trim(), "200");
+
     std::thread::sleep(Duration::from_millis(300));
-    assert!(is_held(&sidecar, "k"), "its connection is not its life");
+    assert!(
+        is_held(&sidecar, "k"),
+        "the lease must outlive the connection"
+    );
+
     let clock = Clock::system();
     holder.kill().unwrap();
     holder.wait().unwrap();
     let start = clock.now();
-    sidecar.eventually("it is free", |sidecar| !is_held(sidecar, "k"));
+
+    sidecar.eventually("the key is free", |sidecar| !is_held(sidecar, "k"));
     let took = clock.now().saturating_since(start);
     assert!(took < Duration::from_millis(100), "{took:?}");
 }
@@ -211,15 +240,22 @@ fn a_lease_that_is_bound_to_a_process_ends_with_it() {
 fn a_process_is_known_on_the_unix_socket_alone() {
     let sidecar = with_socket();
     let bound = "{\"bind\":\"process\"}";
+
     let refused = sidecar.call("POST", "/v1/locks/p/k", bound);
     assert_eq!((refused.status, &*refused.code()), (422, "invalid_field"));
     assert_eq!(refused.json()["field"], "bind");
+
     let mut own = Raw::connect_unix(&sidecar.socket());
     let grant = own.call("POST", "/v1/locks/p/k", bound).json();
     let unknown = own.call("POST", "/v1/locks/p/k", "{\"bind\":\"thread\"}");
     assert_eq!(unknown.status, 422);
+
     drop(own);
     let lease = format!("/v1/leases/{}", grant["leaseId"].as_str().unwrap());
-    assert_eq!(sidecar.call("GET", &lease, "").status, 200, "we live");
+    assert_eq!(
+        sidecar.call("GET", &lease, "").status,
+        200,
+        "this process is still alive"
+    );
     assert_eq!(sidecar.call("DELETE", &lease, "").status, 204);
 }

@@ -1,4 +1,5 @@
-//! The right to renew and release a lease.
+//! Who may renew or release a lease, and what happens after it has ended. Also covers fences and
+//! draining.
 
 use serde_json::json;
 
@@ -21,6 +22,7 @@ fn a_forged_lease_id_is_404() {
         "%00".into(),
         "-".into(),
     ];
+
     for forged in &forged {
         for (method, path) in [
             ("GET", ""),
@@ -36,6 +38,7 @@ fn a_forged_lease_id_is_404() {
             );
         }
     }
+
     assert_eq!(
         sidecar.call("GET", &format!("/v1/leases/{id}"), "").json()["state"],
         "held"
@@ -44,9 +47,11 @@ fn a_forged_lease_id_is_404() {
 
 #[test]
 fn a_lease_of_another_sidecar_is_404() {
-    let (first, second) = (Sidecar::start(), Sidecar::start());
+    let first = Sidecar::start();
+    let second = Sidecar::start();
     let grant = first.acquire("p/k", "");
     let path = format!("/v1/leases/{}", grant["leaseId"].as_str().unwrap());
+
     assert_eq!(second.call("DELETE", &path, "").code(), "unknown_lease");
 }
 
@@ -55,12 +60,13 @@ fn no_list_shows_a_lease_id() {
     let sidecar = Sidecar::start();
     let grant = sidecar.acquire("p/k", "");
     let id = grant["leaseId"].as_str().unwrap();
+
     for path in ["/v1/locks/p", "/v1/locks/p/k"] {
         assert!(!sidecar.call("GET", path, "").body.contains(id));
     }
     assert!(
         !sidecar.call("POST", "/v1/locks/p/k", "").body.contains(id),
-        "a refusal"
+        "a 423 response must not reveal the lease id"
     );
 }
 
@@ -69,9 +75,11 @@ fn a_second_release_is_410_with_its_reason() {
     let sidecar = Sidecar::start();
     let grant = sidecar.acquire("p/k", "");
     let path = format!("/v1/leases/{}", grant["leaseId"].as_str().unwrap());
+
     let answer = sidecar.call("DELETE", &path, "");
     assert_eq!((answer.status, &*answer.body), (204, ""));
     assert_eq!(answer.header("content-length"), None);
+
     for (method, tail) in [("DELETE", ""), ("GET", ""), ("POST", "/renew")] {
         let answer = sidecar.call(method, &format!("{path}{tail}"), "");
         assert_eq!((answer.status, &*answer.code()), (410, "lease_released"));
@@ -84,9 +92,10 @@ fn a_lease_that_was_lost_stays_lost() {
     let sidecar = Sidecar::start();
     let grant = sidecar.acquire("p/k", "{\"ttl\":\"200ms\",\"renew\":\"manual\"}");
     let path = format!("/v1/leases/{}", grant["leaseId"].as_str().unwrap());
-    sidecar.eventually("it is lost", |sidecar| {
+    sidecar.eventually("the lease is lost", |sidecar| {
         sidecar.call("GET", &path, "").status == 410
     });
+
     for (method, tail) in [
         ("POST", "/renew"),
         ("GET", ""),
@@ -102,6 +111,7 @@ fn a_lease_that_was_lost_stays_lost() {
         );
         assert_eq!(answer.json()["reason"], "not_renewed");
     }
+
     assert_eq!(
         sidecar.call("GET", "/v1/locks/p/k", "").json()["held"],
         false
@@ -113,6 +123,7 @@ fn a_renewed_lease_reaches_further_and_keeps_its_token() {
     let sidecar = Sidecar::start();
     let grant = sidecar.acquire("p/k", "{\"ttl\":\"2s\",\"renew\":\"manual\"}");
     let path = format!("/v1/leases/{}", grant["leaseId"].as_str().unwrap());
+
     let renewed = sidecar
         .call("POST", &format!("{path}/renew"), "{\"ttl\":\"1m\"}")
         .json();
@@ -125,6 +136,7 @@ fn a_renewed_lease_reaches_further_and_keeps_its_token() {
         renewed["expiresInMs"].as_u64().unwrap() > 50_000,
         "{renewed}"
     );
+
     let answer = sidecar.call("POST", &format!("{path}/renew"), "{\"ttl\":\"6m\"}");
     assert_eq!(
         (answer.status, &answer.json()["field"]),
@@ -144,6 +156,7 @@ fn tokens_at_the_fence_are_the_newest_or_refused() {
             &format!("{{\"fencingToken\":{token}}}"),
         )
     };
+
     let taken = fence("100");
     assert_eq!(
         (taken.status, taken.json()),
@@ -152,10 +165,16 @@ fn tokens_at_the_fence_are_the_newest_or_refused() {
             json!({"policy": "p", "key": "k", "fencingToken": 100, "highest": 100})
         )
     );
-    assert_eq!(fence("100").status, 200, "the newest again");
+    assert_eq!(
+        fence("100").status,
+        200,
+        "the highest token may be repeated"
+    );
+
     let stale = fence("99");
     assert_eq!((stale.status, &*stale.code()), (409, "stale_token"));
     assert_eq!(stale.json()["highest"], 100);
+
     for wrong in [
         "-1",
         "0",
@@ -176,6 +195,7 @@ fn tokens_at_the_fence_are_the_newest_or_refused() {
         };
         assert_eq!((answer.status, &*answer.code()), expected, "{wrong}");
     }
+
     for (body, code) in [
         ("", "invalid_field"),
         ("{}", "invalid_field"),
@@ -185,10 +205,13 @@ fn tokens_at_the_fence_are_the_newest_or_refused() {
         let answer = sidecar.call("POST", "/v1/fences/p/k", body);
         assert_eq!((answer.status, &*answer.code()), (422, code), "{body}");
     }
-    // It was never granted. Accepted, it would refuse the tokens of all later grants.
+
+    // This token was never granted. If it were accepted, the fence would reject the tokens of all
+    // later grants.
     let never = fence("9007199254740991");
     assert_eq!((never.status, &*never.code()), (422, "invalid_field"));
     assert_eq!(fence("101").status, 200);
+
     let grant = sidecar.acquire("p/other", "")["fencingToken"]
         .as_u64()
         .unwrap();
@@ -213,24 +236,28 @@ fn an_acquire_while_it_drains_is_503() {
         "",
         "{\"wait\":\"30s\"}",
     ));
-    sidecar.eventually("it waits", |sidecar| sidecar.waiters("p") == 1);
+    sidecar.eventually("the caller is queued", |sidecar| sidecar.waiters("p") == 1);
+
     sidecar.signal("TERM");
     let answer = waiting.answer();
     assert_eq!(
         (answer.status, &*answer.code()),
         (503, "draining"),
-        "one that waited"
+        "a caller that was already waiting"
     );
+
     let answer = sidecar.call("POST", "/v1/locks/p/other", "");
     assert_eq!((answer.status, &*answer.code()), (503, "draining"));
     assert_eq!(answer.header("retry-after"), Some("1"));
+
     let path = format!("/v1/leases/{}", grant["leaseId"].as_str().unwrap());
     assert_eq!(
         sidecar.call("GET", &path, "").json()["state"],
         "held",
-        "leases live on"
+        "existing leases stay valid during the drain"
     );
     assert_eq!(sidecar.call("DELETE", &path, "").status, 204);
+
     let mut sidecar = sidecar;
     assert_eq!(sidecar.process.wait().unwrap().code(), Some(0));
 }

@@ -1,4 +1,5 @@
-//! A policy whose file is refused has another error than one that does not exist.
+//! A policy that cannot be loaded is reported as not ready (503), unlike one that does not exist
+//! (404).
 
 use std::{fs, path::PathBuf};
 
@@ -16,10 +17,11 @@ fn a_policy_whose_file_is_refused_is_503_with_the_reason() {
     let directory = policies(&sidecar);
     fs::write(directory.join("w.yaml"), WRONG).unwrap();
     fs::write(directory.join("syntax.yaml"), "[").unwrap();
-    sidecar.eventually("both files are refused", |sidecar| {
+    sidecar.eventually("both files are rejected", |sidecar| {
         let status = |path| sidecar.call("GET", path, "").status;
         status("/v1/locks/wrong") == 503 && status("/v1/locks/syntax") == 503
     });
+
     for (policy, expected) in [
         ("wrong", "w.yaml: the policy is refused: spec.lease.ttl: "),
         ("syntax", "syntax.yaml: the document cannot be read"),
@@ -37,11 +39,13 @@ fn a_policy_whose_file_is_refused_is_503_with_the_reason() {
             assert!(detail.contains(expected), "{detail}");
         }
     }
-    // `-` may mean either.
+
+    // `-` is ambiguous while there are two policies, even though both are invalid.
     assert_eq!(sidecar.call("GET", "/v1/locks/-", "").status, 404);
     assert_eq!(sidecar.call("GET", "/v1/locks/other", "").status, 404);
+
     fs::remove_file(directory.join("syntax.yaml")).unwrap();
-    sidecar.eventually("- stands for the refused one", |sidecar| {
+    sidecar.eventually("`-` refers to the remaining invalid policy", |sidecar| {
         sidecar.call("GET", "/v1/locks/-", "").status == 503
     });
 }
@@ -50,10 +54,12 @@ fn a_policy_whose_file_is_refused_is_503_with_the_reason() {
 fn while_the_directory_cannot_be_read_no_policy_is_unknown() {
     let sidecar = Sidecar::with(&[], |_| ());
     assert_eq!(sidecar.call("GET", "/v1/locks/p", "").status, 404);
+
     fs::remove_dir(policies(&sidecar)).unwrap();
-    sidecar.eventually("the directory is missed", |sidecar| {
+    sidecar.eventually("the missing directory is noticed", |sidecar| {
         sidecar.call("GET", "/v1/locks/p", "").status == 503
     });
+
     let answer = sidecar.call("POST", "/v1/locks/p/k", "");
     assert_eq!(answer.code(), "policy_not_ready");
     let detail = answer.json()["detail"].as_str().unwrap().to_owned();

@@ -1,4 +1,4 @@
-//! The program as a process: its start, its output, its end.
+//! The sidecar as a process: startup, logs, signals, command-line modes and exit codes.
 
 use std::{
     io::{BufRead, BufReader, Read, Write},
@@ -9,9 +9,13 @@ use std::{
     time::Duration,
 };
 
+/// How long a test waits for a log line.
 const LONG: Duration = Duration::from_secs(30);
 
-/// A sidecar that is killed at the end of the test.
+/// A running sidecar, which is killed when this value is dropped.
+///
+/// Unlike the harness in `sidecar.rs`, it waits only for the admin server, so tests can start it
+/// with broken policies.
 struct Sidecar {
     child: Child,
     log: mpsc::Receiver<String>,
@@ -20,13 +24,14 @@ struct Sidecar {
 
 impl Drop for Sidecar {
     fn drop(&mut self) {
-        // Fails only if it has ended already.
+        // This fails only if the process has already exited.
         let _ = self.child.kill();
         let _ = self.child.wait();
     }
 }
 
-/// Configured for free ports by the environment, so that a test's flags override them.
+/// Returns a command that starts a sidecar on free ports. It is configured through environment
+/// variables, so that a test's flags take precedence.
 fn command(policies: &Path) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_pawl-sidecar"));
     command.env_clear();
@@ -40,6 +45,7 @@ impl Sidecar {
     fn start(mut command: Command) -> Self {
         let mut child = command.stderr(Stdio::piped()).spawn().unwrap();
         let log = lines(child.stderr.take().unwrap());
+
         let admin = find(&log, "admin server listening");
         let admin = admin
             .split("address=")
@@ -48,14 +54,18 @@ impl Sidecar {
             .trim()
             .parse()
             .unwrap();
+
         Self { child, log, admin }
     }
 
+    /// Sends a `GET` to the admin server, and returns the status and the body.
     fn get(&self, path: &str) -> (u16, String) {
         let mut stream = TcpStream::connect(self.admin).unwrap();
         write!(stream, "GET {path} HTTP/1.1\r\nHost: localhost\r\n\r\n").unwrap();
+
         let mut answer = String::new();
         stream.read_to_string(&mut answer).unwrap();
+
         let status = answer.split(' ').nth(1).unwrap().parse().unwrap();
         let body = answer.split_once("\r\n\r\n").unwrap().1.to_owned();
         (status, body)
@@ -73,6 +83,7 @@ impl Sidecar {
     }
 }
 
+/// Reads `log` on a background thread, and forwards its lines to the returned channel.
 fn lines(log: ChildStderr) -> mpsc::Receiver<String> {
     let (sender, receiver) = mpsc::channel();
     std::thread::spawn(move || {
@@ -85,7 +96,7 @@ fn lines(log: ChildStderr) -> mpsc::Receiver<String> {
     receiver
 }
 
-/// Waits for a line of the log.
+/// Waits for a log line that contains `text`, and returns it. Earlier lines are discarded.
 fn find(log: &mpsc::Receiver<String>, text: &str) -> String {
     loop {
         let line = log
@@ -97,6 +108,7 @@ fn find(log: &mpsc::Receiver<String>, text: &str) -> String {
     }
 }
 
+/// Creates a temporary directory with the given `(file name, content)` pairs.
 fn directory(policies: &[(&str, &str)]) -> tempfile::TempDir {
     let dir = tempfile::tempdir().unwrap();
     for (name, text) in policies {
@@ -113,6 +125,7 @@ fn sigterm_ends_it_cleanly() {
     let mut sidecar = Sidecar::start(command(dir.path()));
     find(&sidecar.log, "policy loaded");
     assert_eq!(sidecar.get("/livez").0, 200);
+
     sidecar.signal("TERM");
     assert_eq!(sidecar.child.wait().unwrap().code(), Some(0));
     find(&sidecar.log, "draining the locks");
@@ -123,6 +136,7 @@ fn it_never_serves_if_the_program_pawl_cannot_be_copied() {
     let dir = directory(&[("p.yaml", MEMORY)]);
     let mut command = command(dir.path());
     command.env("PAWL_COPY_CLI", dir.path().join("missing/pawl"));
+
     let output = command.output().unwrap();
     let log = String::from_utf8_lossy(&output.stderr);
     assert_eq!(output.status.code(), Some(1), "{log}");
@@ -140,15 +154,18 @@ fn bad_policies_and_dead_backends_do_not_keep_it_from_starting() {
     let sidecar = Sidecar::start(command(dir.path()));
     find(&sidecar.log, "the file is not served");
     find(&sidecar.log, "the backend grants no locks");
+
     let (status, body) = sidecar.get("/readyz");
     assert_eq!(status, 200, "{body}");
     assert!(
         body.contains(r#""name":"policy/p","reason":"Unreachable"#),
         "{body}"
     );
+
     let (status, body) = sidecar.get("/status");
     assert_eq!(status, 200);
     assert!(body.contains(r#""file":"bad.yaml""#), "{body}");
+
     let (_, metrics) = sidecar.get("/metrics");
     let failed = r#"pawl_backend_errors_total{backend="redis",operation="check",policy="p",reason="connection"}"#;
     assert!(metrics.contains(failed), "{metrics}");
@@ -159,6 +176,7 @@ fn a_missing_directory_is_not_an_error() {
     let dir = tempfile::tempdir().unwrap();
     let sidecar = Sidecar::start(command(&dir.path().join("later")));
     find(&sidecar.log, "cannot be read");
+
     let (status, body) = sidecar.get("/readyz");
     assert_eq!(status, 200, "{body}");
     assert!(
@@ -169,6 +187,7 @@ fn a_missing_directory_is_not_an_error() {
         body.contains("/later, cannot be read: No such file"),
         "{body}"
     );
+
     let path = dir.path().join("later");
     std::fs::create_dir(&path).unwrap();
     std::fs::write(path.join("p.yaml"), MEMORY).unwrap();
@@ -177,27 +196,33 @@ fn a_missing_directory_is_not_an_error() {
     assert!(!body.contains("cannot be read"), "{body}");
 }
 
-/// The file behind the link lies in a directory that is not watched.
+/// The policy is a symlink into a directory that is not watched, so only `SIGHUP` makes the sidecar
+/// read the change.
 #[test]
 fn a_hangup_reads_the_policies_again_and_no_other_signal_ends_it() {
-    let (dir, elsewhere) = (directory(&[]), directory(&[("p.yaml", MEMORY)]));
+    let dir = directory(&[]);
+    let elsewhere = directory(&[("p.yaml", MEMORY)]);
     let file = elsewhere.path().join("p.yaml");
     std::os::unix::fs::symlink(&file, dir.path().join("p.yaml")).unwrap();
     let mut sidecar = Sidecar::start(command(dir.path()));
     find(&sidecar.log, "policy loaded");
+
     for signal in ["USR1", "USR2"] {
         sidecar.signal(signal);
     }
+
     std::fs::write(&file, format!("{MEMORY}# changed\n")).unwrap();
     sidecar.signal("HUP");
     find(&sidecar.log, "policy loaded");
     find(&sidecar.log, "the policies were read again");
+
     assert_eq!(sidecar.get("/livez").0, 200);
     sidecar.signal("TERM");
     assert_eq!(sidecar.child.wait().unwrap().code(), Some(0));
 }
 
-/// Holds a lease on the file (`F_SETLEASE`), so that opening it blocks like a file system that hangs.
+/// A Python script that takes a Linux file lease (`F_SETLEASE`). Opening the file then blocks, as
+/// it would on a file system that hangs.
 const LEASE: &str = "\
 import fcntl, signal, sys
 signal.signal(signal.SIGIO, signal.SIG_IGN)
@@ -218,6 +243,7 @@ fn files_that_block_or_never_end_stop_no_locks() {
             .unwrap()
             .success()
     );
+
     let sidecar = Sidecar::start(command(dir.path()));
     find(&sidecar.log, "policy loaded");
     let (_, body) = sidecar.get("/status");
@@ -227,40 +253,51 @@ fn files_that_block_or_never_end_stop_no_locks() {
 
 #[test]
 fn a_file_system_that_hangs_delays_neither_locks_nor_the_end() {
-    // A lease needs a local file system, which this one always is.
+    // File leases need a local file system, which `/dev/shm` always is.
     let dir = tempfile::tempdir_in("/dev/shm").unwrap();
     let file = dir.path().join("p.yaml");
     std::fs::write(&file, MEMORY).unwrap();
     let mut sidecar = Sidecar::start(command(dir.path()));
     find(&sidecar.log, "policy loaded");
+
     let mut holder = Command::new("python3")
         .args(["-c", LEASE])
         .arg(&file)
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
         .spawn()
-        .expect("python3 runs: apt-get install python3");
+        .expect("this test needs python3: apt-get install python3");
     let mut said = String::new();
     let out = holder.stdout.take().unwrap();
     BufReader::new(out).read_line(&mut said).unwrap();
     assert_eq!(said, "held\n");
+
     sidecar.signal("HUP");
     find(&sidecar.log, "policies stay as they are");
     assert_eq!(sidecar.get("/readyz").0, 200);
+
     let clock = pawl_kit::clock::Clock::system();
     let start = clock.now();
     sidecar.signal("TERM");
     assert_eq!(sidecar.child.wait().unwrap().code(), Some(0));
     let took = clock.now().saturating_since(start);
     assert!(took < Duration::from_secs(3), "{took:?}");
+
     holder.kill().unwrap();
     holder.wait().unwrap();
 }
 
+/// Runs `pawl-sidecar --check`, and returns its exit code and its standard output.
 fn check(dir: &Path, args: &[&str]) -> (Option<i32>, String) {
     let mut command = Command::new(env!("CARGO_BIN_EXE_pawl-sidecar"));
-    let output = command.env_clear().arg("--check").arg(dir).args(args);
-    let output = output.output().unwrap();
+    let output = command
+        .env_clear()
+        .arg("--check")
+        .arg(dir)
+        .args(args)
+        .output()
+        .unwrap();
+
     assert_eq!(String::from_utf8(output.stderr).unwrap(), "");
     (
         output.status.code(),
@@ -279,6 +316,7 @@ fn a_check_has_a_line_for_each_file_and_an_exit_code() {
     let valid = "p.yaml: the policy p is valid; its backend is memory\nr.yaml: the policy r is valid; its backend is redis\n";
     assert_eq!(check(dir.path(), &[]), (Some(0), valid.to_owned()));
 
+    // With `--connect`, an unreachable backend fails the check.
     let redis = redis.replace(", credentialsSecretRef: {name: r}", "");
     std::fs::write(dir.path().join("r.yaml"), redis).unwrap();
     let (code, text) = check(dir.path(), &["--connect"]);
@@ -294,6 +332,7 @@ fn a_check_has_a_line_for_each_file_and_an_exit_code() {
     std::fs::remove_file(dir.path().join("r.yaml")).unwrap();
     assert_eq!(check(dir.path(), &["--connect"]).0, Some(0));
 
+    // An invalid policy and a duplicate name both fail the check.
     let nodes =
         "redlock: {nodes: [{url: \"redis://a:1\"}, {url: \"redis://b\"}, {url: \"redis://c:1\"}]}";
     let wrong = MEMORY.replace("memory: {}", nodes);
@@ -306,11 +345,12 @@ fn a_check_has_a_line_for_each_file_and_an_exit_code() {
     assert!(text.contains(place), "{text}");
     assert!(text.contains("\nq.yaml: refused (Conflict): "), "{text}");
 
+    // So do an empty directory and a missing one.
     assert_eq!(check(directory(&[]).path(), &[]).0, Some(1));
     assert_eq!(check(&dir.path().join("nowhere"), &[]).0, Some(1));
 }
 
-/// The name is too long for a query, so that the test needs no name server.
+/// The host name is too long for a DNS query, so the lookup fails without needing a name server.
 #[test]
 fn a_host_name_that_is_not_found_is_reported_as_such() {
     let host = "x".repeat(64);
@@ -322,6 +362,7 @@ fn a_host_name_that_is_not_found_is_reported_as_such() {
     let zookeeper = MEMORY.replace("memory: {}", &servers);
     let zookeeper = zookeeper.replace("name: p", "name: z");
     let dir = directory(&[("p.yaml", &redis), ("z.yaml", &zookeeper)]);
+
     let (_, text) = check(dir.path(), &["--connect"]);
     assert_eq!(
         text.matches("failed to lookup address").count(),
@@ -347,11 +388,14 @@ fn an_invalid_setting_ends_it_with_64_before_any_address_is_bound() {
             "{text}"
         );
     }
+
+    // It is also an error to give no settings at all.
     let output = Command::new(env!("CARGO_BIN_EXE_pawl-sidecar"))
         .env_clear()
         .output()
         .unwrap();
     assert_eq!(output.status.code(), Some(64));
+
     let help = command(dir.path()).arg("--help").output().unwrap();
     assert_eq!(help.status.code(), Some(0));
     assert!(
@@ -361,7 +405,7 @@ fn an_invalid_setting_ends_it_with_64_before_any_address_is_bound() {
     );
 }
 
-/// Templates write `NAME=` for a value that is not given.
+/// Templates often render a missing value as `NAME=`.
 #[test]
 fn an_empty_variable_counts_as_unset() {
     let dir = directory(&[("p.yaml", MEMORY)]);
@@ -379,17 +423,21 @@ fn an_empty_variable_counts_as_unset() {
     ] {
         command.env(name, "");
     }
+
     let sidecar = Sidecar::start(command);
     find(&sidecar.log, "policy loaded");
     assert_eq!(sidecar.get("/readyz").0, 200);
 }
 
-/// The filter would otherwise be one for a module of that name, and hide everything.
+/// A misspelled level would otherwise be parsed as a filter for a module of that name, which would
+/// hide all logs.
 #[test]
 fn a_misspelt_log_level_is_refused_and_no_filter_hides_the_fatal_error() {
     let dir = directory(&[]);
-    let output = command(dir.path()).args(["--log-level", "inof"]).output();
-    let output = output.unwrap();
+    let output = command(dir.path())
+        .args(["--log-level", "inof"])
+        .output()
+        .unwrap();
     let text = String::from_utf8(output.stderr).unwrap();
     assert_eq!(output.status.code(), Some(64), "{text}");
     assert!(text.contains("`inof` is not a level"), "{text}");
@@ -407,10 +455,12 @@ fn an_address_in_use_ends_it_with_1() {
     let taken = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let dir = directory(&[]);
     let admin = taken.local_addr().unwrap().to_string();
+
     let output = command(dir.path())
         .args(["--admin", &admin])
         .output()
         .unwrap();
+
     assert_eq!(output.status.code(), Some(1));
     let text = String::from_utf8(output.stderr).unwrap();
     assert!(text.contains("cannot be bound"), "{text}");
@@ -422,10 +472,12 @@ fn the_token_is_there_when_it_listens() {
     let token = dir.path().join("token");
     let mut command = command(dir.path());
     command.arg("--token-file").arg(&token);
+
     let _sidecar = Sidecar::start(command);
     assert_eq!(std::fs::read_to_string(token).unwrap().len(), 64);
 }
 
+/// Starts `pawl-sidecar --probe` against the given admin address.
 fn probe(admin: &str) -> Child {
     Command::new(env!("CARGO_BIN_EXE_pawl-sidecar"))
         .arg("--probe")
@@ -439,15 +491,19 @@ fn probe(admin: &str) -> Child {
 #[test]
 fn the_probe_waits_for_the_sidecar_and_says_why_it_is_not_ready() {
     let dir = directory(&[("p.yaml", MEMORY)]);
-    // Unspecified, as in a pod: the probe has to find the loopback address itself.
+    // The address is unspecified, as it is in a pod, so the probe has to choose the loopback
+    // address itself.
     let free = std::net::TcpListener::bind("127.0.0.1:0").and_then(|there| there.local_addr());
     let admin = format!("[::]:{}", free.unwrap().port());
+
+    // A probe that starts before the sidecar waits for it.
     let early = probe(&admin);
     let mut command = command(dir.path());
     command.env("PAWL_ADMIN", &admin);
     let sidecar = Sidecar::start(command);
     let early = early.wait_with_output().unwrap();
     assert_eq!(early.status.code(), Some(0), "{early:?}");
+
     drop(sidecar);
     let late = probe(&admin).wait_with_output().unwrap();
     assert_eq!(late.status.code(), Some(1));
@@ -456,17 +512,20 @@ fn the_probe_waits_for_the_sidecar_and_says_why_it_is_not_ready() {
         text.contains("not ready") && text.contains("refused"),
         "{text}"
     );
+
     let wrong = probe("nowhere").wait_with_output().unwrap();
     assert_eq!(wrong.status.code(), Some(64));
 }
 
-/// The log is a pipe without a reader: once it is full, the event loop blocks on its next line.
+/// Nothing reads the log pipe, and the invalid files produce enough lines to fill it. The event
+/// loop then blocks on its next log line, until the watchdog terminates the process.
 #[test]
 fn a_blocked_sidecar_ends_itself() {
     let dir = directory(&[]);
     for n in 0..900 {
         std::fs::write(dir.path().join(format!("{n}.yaml")), "spec: [").unwrap();
     }
+
     let mut child = command(dir.path()).stderr(Stdio::piped()).spawn().unwrap();
     let mut waited = Duration::ZERO;
     let ended = loop {
@@ -476,10 +535,11 @@ fn a_blocked_sidecar_ends_itself() {
         if waited > 3 * LONG {
             child.kill().unwrap();
             child.wait().unwrap();
-            panic!("it still runs");
+            panic!("the sidecar is still running");
         }
         std::thread::sleep(Duration::from_millis(100));
         waited += Duration::from_millis(100);
     };
+
     assert_eq!(ended.code(), Some(70));
 }

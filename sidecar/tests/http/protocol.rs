@@ -1,4 +1,4 @@
-//! HTTP/1.1 itself: malformed, slow, pipelined and oversized requests.
+//! The HTTP/1.1 implementation: malformed, slow, pipelined and oversized requests.
 
 use std::time::Duration;
 
@@ -7,16 +7,20 @@ use crate::{
     sidecar::Sidecar,
 };
 
-/// The status and code of the answer to a raw head.
+/// Sends a request that must be rejected, and returns the status and the problem code. Asserts that
+/// the sidecar then closes the connection.
 fn send(sidecar: &Sidecar, bytes: &str) -> (u16, String) {
     let mut raw = sidecar.connect();
     let answer = raw.send(bytes).answer();
     let code = answer.code();
+
     assert_eq!(answer.header("connection"), Some("close"), "{bytes:?}");
     raw.shut().ends();
+
     (answer.status, code)
 }
 
+/// Returns a valid `GET` request with these additional header lines.
 fn with(lines: &str) -> String {
     format!("GET /v1/locks/p HTTP/1.1\r\nHost: localhost\r\n{lines}\r\n")
 }
@@ -38,6 +42,7 @@ fn a_wrong_method_is_405_with_allow() {
             if allowed.split(", ").any(|known| known == method) {
                 continue;
             }
+
             let answer = sidecar.call(method, path, "");
             assert_eq!(
                 (answer.status, &*answer.code()),
@@ -46,10 +51,12 @@ fn a_wrong_method_is_405_with_allow() {
             );
             assert_eq!(answer.header("allow"), Some(allowed));
         }
+
         let mut raw = sidecar.connect();
         let head = raw.send(request("HEAD", path, "", "")).head().unwrap();
         assert_eq!((head.status, head.header("allow")), (405, Some(allowed)));
-        // The answer to HEAD has no body: the next answer follows at once.
+
+        // A response to `HEAD` has no body, so the next response must follow immediately.
         assert_eq!(raw.call("GET", "/v1/locks/p", "").status, 200);
     }
 }
@@ -78,9 +85,11 @@ fn an_unknown_path_is_404() {
             "{path}"
         );
     }
+
     let answer = sidecar.call("POST", "/v1/locks/nope/k", "");
     assert_eq!((answer.status, &*answer.code()), (404, "unknown_policy"));
     assert_eq!(answer.json()["policies"], serde_json::json!(["p"]));
+
     for policy in ["", "%70", "P", "../p", "p%2F"] {
         assert_eq!(
             sidecar
@@ -108,6 +117,7 @@ fn query_parameters_are_known_or_refused() {
             "{path}"
         );
     }
+
     assert_eq!(sidecar.call("GET", "/v1/locks/p?", "").status, 200);
 }
 
@@ -120,10 +130,12 @@ fn no_foreign_or_double_host_is_answered() {
             &format!("GET /v1/locks/p HTTP/1.1\r\n{lines}\r\n"),
         )
     };
+
     let malformed = (400, "malformed_request".to_owned());
     assert_eq!(host(""), malformed);
     assert_eq!(host("Host: localhost\r\nHost: localhost\r\n"), malformed);
     assert_eq!(host("Host: local host\r\n"), malformed);
+
     let port = sidecar.address.port();
     for foreign in [
         "example.com".to_owned(),
@@ -137,6 +149,7 @@ fn no_foreign_or_double_host_is_answered() {
             "{foreign}"
         );
     }
+
     for ours in [
         "localhost".to_owned(),
         format!("localhost:{port}"),
@@ -220,6 +233,8 @@ fn too_many_or_too_long_headers_are_431() {
         ),
         refused
     );
+
+    // Together with `Host`, these are exactly the 64 headers that are allowed.
     assert_eq!(
         sidecar
             .connect()
@@ -228,6 +243,8 @@ fn too_many_or_too_long_headers_are_431() {
             .status,
         200
     );
+
+    // The size limit also applies before the header is complete.
     let without_end = format!(
         "GET / HTTP/1.1\r\nHost: localhost\r\nA: {}",
         "x".repeat(17 * 1024)
@@ -282,6 +299,7 @@ fn other_protocols_are_closed() {
     ] {
         sidecar.connect().send(bytes).ends();
     }
+
     for version in ["HTTP/2.0", "HTTP/1.2", "HTTP/3"] {
         let bytes = format!("GET /v1/locks/p {version}\r\nHost: localhost\r\n\r\n");
         assert_eq!(
@@ -296,6 +314,7 @@ fn http_1_0_is_answered_and_closed() {
     let sidecar = Sidecar::start();
     let mut raw = sidecar.connect();
     raw.send("GET /v1/locks/p HTTP/1.0\r\nHost: localhost\r\nConnection: keep-alive\r\n\r\n");
+
     let answer = raw.answer();
     assert_eq!(
         (answer.status, answer.header("connection")),
@@ -309,17 +328,20 @@ fn half_a_head_is_closed_after_5_s() {
     let sidecar = Sidecar::start();
     let mut raw = sidecar.connect();
     raw.send("GET /v1/locks/p HTTP/1.1\r\nHost: loc");
+
     let clock = pawl_kit::clock::Clock::system();
     let start = clock.now();
     let answer = raw.answer();
     assert_eq!((answer.status, &*answer.code()), (408, "request_timeout"));
+
     let took = clock.now().saturating_since(start);
     assert!(
         (Duration::from_secs(4)..Duration::from_secs(15)).contains(&took),
         "{took:?}"
     );
     raw.shut().ends();
-    // A silent connection is not an incomplete head.
+
+    // The timeout does not apply to a connection that has not sent anything.
     assert!(sidecar.connect().is_silent(Duration::from_secs(6)));
 }
 
@@ -331,10 +353,12 @@ fn a_thousand_pipelined_requests_are_answered_in_order() {
         .map(|n| request("POST", &format!("/v1/locks/p/k{n}"), "", ""))
         .collect();
     let address = sidecar.address;
+
     let reader = std::thread::scope(|scope| {
         scope.spawn(|| {
             let mut writer = Raw::connect(address);
-            // The same on another connection, in pieces that cut through requests.
+            // A second connection sends the same requests, in pieces that ignore request
+            // boundaries.
             for piece in requests.as_bytes().chunks(37) {
                 writer.send(piece);
             }
@@ -345,6 +369,7 @@ fn a_thousand_pipelined_requests_are_answered_in_order() {
         raw.send(&requests);
         (0..1_000).map(|_| raw.answer()).collect::<Vec<Answer>>()
     });
+
     for (n, answer) in reader.iter().enumerate() {
         let body = answer.json();
         assert_eq!(body["key"], format!("k{n}"), "{answer:?}");
@@ -361,6 +386,7 @@ fn answers_before_a_refused_request_are_sent() {
             + "GET / HTTP/1.1\nHost: x\n\n"
             + &request("GET", "/v1/locks/p", "", ""),
     );
+
     assert_eq!(raw.answer().status, 200);
     assert_eq!(raw.answer().json()["held"], true);
     assert_eq!(raw.answer().status, 400);
@@ -379,8 +405,10 @@ fn a_request_that_waits_is_not_passed_by_those_behind_it() {
         request("POST", "/v1/locks/p/k", "", "{\"wait\":\"30s\"}")
             + &request("GET", "/v1/locks/p/other", "", ""),
     );
-    sidecar.eventually("it waits", |sidecar| sidecar.waiters("p") == 1);
+
+    sidecar.eventually("the caller is queued", |sidecar| sidecar.waiters("p") == 1);
     assert!(raw.is_silent(Duration::from_millis(200)));
+
     assert_eq!(
         sidecar
             .call("DELETE", &format!("/v1/leases/{lease}"), "")
@@ -400,13 +428,16 @@ fn an_empty_line_before_a_request_is_ignored() {
     );
     assert_eq!(raw.answer().status, 200);
     assert_eq!(raw.answer().status, 200);
-    // The line may arrive in two packets.
+
+    // The empty line may be split across two packets.
     raw.send("\r");
     assert!(raw.is_silent(Duration::from_millis(50)));
     raw.send("\n");
     assert!(raw.is_silent(Duration::from_millis(50)));
     raw.send(request("GET", "/v1/locks/p", "", ""));
     assert_eq!(raw.answer().status, 200);
+
+    // A second empty line closes the connection.
     raw.send("\r\n\r\n").ends();
 }
 
@@ -429,11 +460,14 @@ fn a_trace_is_named_in_problems() {
         .connect()
         .call_with("GET", "/v1/locks/nope", &parent, "");
     assert_eq!(answer.json()["traceId"], id);
+
+    // Two `traceparent` headers are ignored.
     let twice =
         sidecar
             .connect()
             .call_with("GET", "/v1/locks/nope", &(parent.clone() + &parent), "");
     assert!(twice.json().get("traceId").is_none(), "{twice:?}");
+
     let answer = sidecar.call("GET", "/v1/locks/nope", "");
     assert!(answer.json().get("traceId").is_none());
 }

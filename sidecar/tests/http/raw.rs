@@ -1,4 +1,5 @@
-//! A raw connection: it sends exactly the bytes of the test.
+//! A minimal HTTP client that sends exactly the bytes that a test specifies, even if they are
+//! invalid.
 
 use std::{
     io::{Read, Write},
@@ -12,6 +13,7 @@ use serde_json::Value;
 
 use crate::sidecar::LONG;
 
+/// The operations that the client needs from both TCP and Unix sockets.
 trait Stream: Read + Write + Send {
     fn limit(&self, limit: Duration);
     fn shut(&self);
@@ -37,13 +39,14 @@ impl Stream for UnixStream {
     }
 }
 
-/// A connection and the bytes that were read from it.
+/// A client connection. Its methods panic on unexpected I/O errors and timeouts.
 pub(crate) struct Raw {
     stream: Box<dyn Stream>,
+    /// The bytes that have been received but not consumed yet.
     read: Vec<u8>,
 }
 
-/// An answer.
+/// A parsed response.
 #[derive(Clone, PartialEq, Debug)]
 pub(crate) struct Answer {
     pub(crate) status: u16,
@@ -52,27 +55,27 @@ pub(crate) struct Answer {
 }
 
 impl Answer {
-    /// A header's value.
+    /// Returns the value of the first header with this name, ignoring case.
     pub(crate) fn header(&self, name: &str) -> Option<&str> {
-        let mut found = self
-            .headers
+        self.headers
             .iter()
-            .filter(|(known, _)| known.eq_ignore_ascii_case(name));
-        found.next().map(|(_, value)| &**value)
+            .find(|(known, _)| known.eq_ignore_ascii_case(name))
+            .map(|(_, value)| &**value)
     }
 
-    /// The body.
+    /// Parses the body as JSON.
     pub(crate) fn json(&self) -> Value {
         serde_json::from_str(&self.body).unwrap_or_else(|_| panic!("{self:?}"))
     }
 
-    /// The problem's code. Its status must be the answer's.
+    /// Asserts that the response is a well-formed problem document, and returns its `code`.
     pub(crate) fn code(&self) -> String {
         assert_eq!(
             self.header("content-type"),
             Some("application/problem+json"),
             "{self:?}"
         );
+
         let body = self.json();
         assert_eq!(body["status"], self.status, "{self:?}");
         let code = body["code"].as_str().unwrap().to_owned();
@@ -81,6 +84,7 @@ impl Answer {
             body["title"].is_string() && body["detail"].is_string(),
             "{self:?}"
         );
+
         code
     }
 }
@@ -104,29 +108,29 @@ impl Raw {
         }
     }
 
-    /// Sends bytes.
     pub(crate) fn send(&mut self, bytes: impl AsRef<[u8]>) -> &mut Self {
         self.stream.write_all(bytes.as_ref()).unwrap();
         self
     }
 
-    /// Sends bytes to a server that may have closed the connection already.
+    /// Like [`Self::send`], but returns `false` instead of panicking if the server has closed the
+    /// connection.
     pub(crate) fn try_send(&mut self, bytes: impl AsRef<[u8]>) -> bool {
         self.stream.write_all(bytes.as_ref()).is_ok()
     }
 
-    /// Closes the sending side.
+    /// Closes the sending half of the connection.
     pub(crate) fn shut(&mut self) -> &mut Self {
         self.stream.shut();
         self
     }
 
-    /// A request with a JSON body, if there is one.
+    /// Sends a well-formed request, and reads the response. `body` is JSON, or empty for none.
     pub(crate) fn call(&mut self, method: &str, path: &str, body: &str) -> Answer {
         self.send(request(method, path, "", body)).answer()
     }
 
-    /// A request with more header lines.
+    /// Like [`Self::call`], with additional header lines. Each line must end in CRLF.
     pub(crate) fn call_with(
         &mut self,
         method: &str,
@@ -137,30 +141,33 @@ impl Raw {
         self.send(request(method, path, lines, body)).answer()
     }
 
-    /// The next answer.
+    /// Reads the next response.
     pub(crate) fn answer(&mut self) -> Answer {
         self.answer_or_end().unwrap_or_else(|| {
             panic!(
-                "closed without an answer; read {:?}",
+                "closed without a response; received {:?}",
                 String::from_utf8_lossy(&self.read)
             )
         })
     }
 
-    /// The next answer; nothing if the connection ends before its first byte.
+    /// Reads the next response, or returns `None` if the connection closes before its first byte.
     pub(crate) fn answer_or_end(&mut self) -> Option<Answer> {
         let mut answer = self.head()?;
         let length = answer
             .header("content-length")
             .map_or(0, |length| length.parse().unwrap());
+
         while self.read.len() < length {
-            assert!(self.more(), "closed within a body");
+            assert!(self.more(), "closed in the middle of a body");
         }
+
         answer.body = String::from_utf8(self.read.drain(..length).collect()).unwrap();
         Some(answer)
     }
 
-    /// Reads the head of the next answer.
+    /// Reads only the status line and headers of the next response. Returns `None` if the
+    /// connection closes before its first byte.
     pub(crate) fn head(&mut self) -> Option<Answer> {
         let end = loop {
             if let Some(end) = find(&self.read, b"\r\n\r\n") {
@@ -169,16 +176,18 @@ impl Raw {
             if !self.more() {
                 assert!(
                     self.read.is_empty(),
-                    "closed within a head: {:?}",
+                    "closed in the middle of the headers: {:?}",
                     self.read
                 );
                 return None;
             }
         };
+
         let head = String::from_utf8(self.read.drain(..end + 4).collect()).unwrap();
         let mut lines = head.trim_end().split("\r\n");
         let status = lines.next().unwrap().strip_prefix("HTTP/1.1 ").unwrap();
         let headers = lines.map(|line| line.split_once(": ").unwrap());
+
         Some(Answer {
             status: status.split(' ').next().unwrap().parse().unwrap(),
             headers: headers
@@ -188,7 +197,7 @@ impl Raw {
         })
     }
 
-    /// Reads up to and including `end`.
+    /// Reads up to and including `delimiter`.
     pub(crate) fn until(&mut self, end: &[u8]) -> String {
         loop {
             if let Some(at) = find(&self.read, end) {
@@ -202,7 +211,7 @@ impl Raw {
         }
     }
 
-    /// Waits for the end of the connection. No byte may arrive before it.
+    /// Waits for the server to close the connection, and asserts that no unread bytes remain.
     pub(crate) fn ends(&mut self) {
         let more = self.more();
         assert!(
@@ -212,14 +221,17 @@ impl Raw {
         );
     }
 
-    /// Whether the connection is still open and silent after `time`.
+    /// Waits for `duration`, and returns whether the connection stayed open without receiving
+    /// anything. If data does arrive, its first byte is discarded.
     pub(crate) fn is_silent(&mut self, time: Duration) -> bool {
         self.stream.limit(time);
         let read = uninterrupted(|| self.stream.read(&mut [0]));
         self.stream.limit(LONG);
+
         read.is_err_and(|error| error.kind() == std::io::ErrorKind::WouldBlock)
     }
 
+    /// Reads more bytes into the buffer. Returns `false` if the connection was closed or reset.
     fn more(&mut self) -> bool {
         let mut buffer = [0; 4096];
         match uninterrupted(|| self.stream.read(&mut buffer)) {
@@ -229,12 +241,18 @@ impl Raw {
                 true
             }
             Err(error) if error.kind() == std::io::ErrorKind::ConnectionReset => false,
-            Err(error) => panic!("{error}; read {:?}", String::from_utf8_lossy(&self.read)),
+            Err(error) => panic!(
+                "{error}; received {:?}",
+                String::from_utf8_lossy(&self.read)
+            ),
         }
     }
 }
 
-/// Repeats a read that a signal interrupts. Linux does not restart it on a socket with a timeout, and other tests' children send SIGCHLD.
+/// Retries a read that was interrupted by a signal.
+///
+/// The child processes of other tests cause `SIGCHLD`, and Linux does not restart a read on a
+/// socket that has a timeout.
 pub(crate) fn uninterrupted(
     mut read: impl FnMut() -> std::io::Result<usize>,
 ) -> std::io::Result<usize> {
@@ -246,7 +264,8 @@ pub(crate) fn uninterrupted(
     }
 }
 
-/// A request as a well-behaved client writes it.
+/// Formats a well-formed request. Each line of `headers` must end in CRLF. `body` is JSON, or empty
+/// for none.
 pub(crate) fn request(method: &str, path: &str, lines: &str, body: &str) -> String {
     let body_lines = if body.is_empty() {
         String::new()
@@ -256,6 +275,7 @@ pub(crate) fn request(method: &str, path: &str, lines: &str, body: &str) -> Stri
             body.len()
         )
     };
+
     format!("{method} {path} HTTP/1.1\r\nHost: localhost\r\n{lines}{body_lines}\r\n{body}")
 }
 

@@ -1,4 +1,4 @@
-//! A sidecar process on free ports, with policies on the memory backend.
+//! The harness: a sidecar process that listens on free ports and serves the test's policies.
 
 use std::{
     io::{BufRead, BufReader},
@@ -13,10 +13,11 @@ use serde_json::Value;
 
 use crate::raw::{Answer, Raw};
 
-/// Longer than any step takes on a busy machine.
+/// The timeout for anything that a test waits for. It is generous, so that tests pass on a busy
+/// machine.
 pub(crate) const LONG: Duration = Duration::from_secs(30);
 
-/// The policy of most tests.
+/// The `spec` of the policy that most tests use.
 pub(crate) const POLICY: &str = "\
 backend: {memory: {}}
 acquire: {maxWait: 1m}
@@ -24,30 +25,37 @@ lease: {ttl: 10s, maxTtl: 5m}
 keys: {allow: ['**']}
 ";
 
-/// A sidecar that is killed at the end of its test.
+/// A running sidecar, which is killed when this value is dropped.
 pub(crate) struct Sidecar {
     pub(crate) process: Child,
+    /// The address of the lock API.
     pub(crate) address: SocketAddr,
+    /// The address of the admin server.
     pub(crate) admin: SocketAddr,
     log: mpsc::Receiver<String>,
+    /// Contains the `policies` directory, and any socket or token file.
     pub(crate) folder: tempfile::TempDir,
 }
 
 impl Drop for Sidecar {
     fn drop(&mut self) {
-        // Fails only if it has ended already.
+        // This fails only if the process has already exited.
         let _ = self.process.kill();
         let _ = self.process.wait();
     }
 }
 
 impl Sidecar {
-    /// Starts it with the policy `p`.
+    /// Starts a sidecar with one policy, `p`, whose spec is [`DEFAULT_POLICY`].
     pub(crate) fn start() -> Self {
         Self::with(&[("p", POLICY)], |_| ())
     }
 
-    /// Starts it with these policies (name and spec), and changes to the command.
+    /// Starts a sidecar with the given `(name, spec)` policies, and waits until their backends are
+    /// ready.
+    ///
+    /// `configure` may modify the command before it is spawned. The command's second argument is
+    /// the path of the policy directory.
     pub(crate) fn with(policies: &[(&str, &str)], change: impl FnOnce(&mut Command)) -> Self {
         let folder = tempfile::tempdir().unwrap();
         let directory = folder.path().join("policies");
@@ -59,12 +67,14 @@ impl Sidecar {
             );
             std::fs::write(directory.join(format!("{name}.yaml")), document).unwrap();
         }
+
         let mut command = Command::new(env!("CARGO_BIN_EXE_pawl-sidecar"));
         command.env_clear();
         command.arg("--policies").arg(&directory);
         command.args(["--listen", "127.0.0.1:0", "--admin", "127.0.0.1:0"]);
         command.env("PAWL_IDENTITY", "tester");
         change(&mut command);
+
         let mut process = command.stderr(Stdio::piped()).spawn().unwrap();
         let log = lines(process.stderr.take().unwrap());
         let mut sidecar = Self {
@@ -74,6 +84,8 @@ impl Sidecar {
             log,
             folder,
         };
+
+        // The sidecar chooses its own ports, and reports them in its log.
         let api = sidecar.logged("lock API listening address=http://127");
         sidecar.address = address(api.split("http://").nth(1));
         let admin = sidecar.logged("admin server listening");
@@ -81,62 +93,67 @@ impl Sidecar {
         for _ in policies {
             sidecar.logged("the backend is ready");
         }
+
         sidecar
     }
 
-    /// Waits for a line of the log.
+    /// Waits for a log line that contains `text`, and returns it. Earlier lines are discarded.
     pub(crate) fn logged(&self, text: &str) -> String {
         loop {
-            let line = self.log.recv_timeout(LONG);
-            let line = line.unwrap_or_else(|_| panic!("{text} was not logged"));
+            let line = self
+                .log
+                .recv_timeout(LONG)
+                .unwrap_or_else(|_| panic!("{text} was not logged"));
             if line.contains(text) {
                 return line;
             }
         }
     }
 
-    /// A connection.
+    /// Opens a new connection to the lock API.
     pub(crate) fn connect(&self) -> Raw {
         Raw::connect(self.address)
     }
 
-    /// Sends one request on a new connection.
+    /// Sends one request on a new connection, and returns the response.
     pub(crate) fn call(&self, method: &str, path: &str, body: &str) -> Answer {
         self.connect().call(method, path, body)
     }
 
-    /// Acquires a lease.
+    /// Acquires a lease and returns the grant. `path` is relative to `/v1/locks/`. Panics if the
+    /// acquire fails.
     pub(crate) fn acquire(&self, path: &str, body: &str) -> Value {
         let answer = self.call("POST", &format!("/v1/locks/{path}"), body);
         assert_eq!(answer.status, 200, "{answer:?}");
         answer.json()
     }
 
-    /// How many callers wait for a key, as the policy's list counts them.
+    /// Returns the number of callers that are waiting for any key of the policy.
     pub(crate) fn waiters(&self, policy: &str) -> u64 {
         let list = self.call("GET", &format!("/v1/locks/{policy}"), "").json();
         list["waiters"].as_u64().unwrap()
     }
 
-    /// Waits for a condition.
+    /// Polls `condition` until it is true. Panics after [`TEST_TIMEOUT`].
     pub(crate) fn eventually(&self, what: &str, condition: impl Fn(&Self) -> bool) {
         let clock = pawl_kit::clock::Clock::system();
         let start = clock.now();
+
         while !condition(self) {
             let waited = clock.now().saturating_since(start);
-            assert!(waited < LONG, "{what}: not after {waited:?}");
+            assert!(waited < LONG, "timed out after {waited:?}: {what}");
             std::thread::sleep(Duration::from_millis(10));
         }
     }
 
-    /// Sends a signal.
+    /// Sends the process a signal, given by a name such as `TERM`.
     pub(crate) fn signal(&self, name: &str) {
         let pid = self.process.id().to_string();
         let sent = Command::new("kill").args(["-s", name, &pid]).status();
         assert!(sent.unwrap().success());
     }
 
-    /// The Unix socket that `--socket` names in tests.
+    /// Returns the path of the Unix socket, for tests that pass it to `--socket`.
     pub(crate) fn socket(&self) -> PathBuf {
         self.folder.path().join("pawl.sock")
     }
@@ -146,6 +163,7 @@ fn address(text: Option<&str>) -> SocketAddr {
     text.unwrap().trim().parse().unwrap()
 }
 
+/// Reads `log` on a background thread, and forwards its lines to the returned channel.
 fn lines(log: impl std::io::Read + Send + 'static) -> mpsc::Receiver<String> {
     let (sender, receiver) = mpsc::channel();
     std::thread::spawn(move || {

@@ -1,4 +1,4 @@
-//! Event streams.
+//! Server-sent event streams, for acquiring a lease and for watching one.
 
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ use crate::{
 
 const STREAM: &str = "Accept: text/event-stream\r\n";
 
-/// Requests a stream and reads its head.
+/// Sends an acquire that requests a stream, and reads the response's headers.
 fn open(sidecar: &Sidecar, path: &str, body: &str) -> Raw {
     let mut raw = sidecar.connect();
     raw.send(request("POST", path, STREAM, body));
@@ -19,6 +19,7 @@ fn open(sidecar: &Sidecar, path: &str, body: &str) -> Raw {
     raw
 }
 
+/// Reads the response's headers, and asserts that they start an event stream.
 fn begins(raw: &mut Raw) {
     let head = raw.head().expect("a stream");
     assert_eq!(
@@ -26,23 +27,20 @@ fn begins(raw: &mut Raw) {
         (200, Some("text/event-stream")),
         "{head:?}"
     );
-    assert_eq!(
-        (
-            head.header("transfer-encoding"),
-            head.header("connection"),
-            head.header("cache-control")
-        ),
-        (Some("chunked"), Some("close"), Some("no-store"))
-    );
+    assert_eq!(head.header("transfer-encoding"), Some("chunked"));
+    assert_eq!(head.header("connection"), Some("close"));
+    assert_eq!(head.header("cache-control"), Some("no-store"));
 }
 
-/// Reads the next event, which is one chunk. Comments are skipped.
+/// Reads the next event, and returns its name and data. Each event is one chunk, and comments are
+/// skipped. The end of the stream is returned as an event named `end`.
 fn event(raw: &mut Raw) -> (String, Value) {
     loop {
         let length = usize::from_str_radix(raw.until(b"\r\n").trim(), 16).unwrap();
         if length == 0 {
             return ("end".into(), Value::Null);
         }
+
         let text = raw.until(b"\n\n\r\n");
         assert_eq!(text.len(), length + 2);
         if let Some(event) = text.strip_prefix("event: ") {
@@ -78,16 +76,21 @@ fn a_lease_lives_as_long_as_its_stream() {
         (&*name, &grant["key"], &grant["ttlMs"]),
         ("granted", &json!("k"), &json!(1_000))
     );
+
     for _ in 0..3 {
         let (name, data) = event(&mut raw);
         assert_eq!(name, "renewed");
         assert!(data["expiresInMs"].as_u64().unwrap() <= 988 && data["validUntil"].is_string());
     }
-    assert!(is_held(&sidecar, "k"), "more than its ttl later");
+    assert!(
+        is_held(&sidecar, "k"),
+        "the key is still held after one ttl"
+    );
+
     let clock = pawl_kit::clock::Clock::system();
     let start = clock.now();
     drop(raw);
-    sidecar.eventually("it is released", |sidecar| !is_held(sidecar, "k"));
+    sidecar.eventually("the key is released", |sidecar| !is_held(sidecar, "k"));
     assert!(clock.now().saturating_since(start) < Duration::from_secs(1));
 }
 
@@ -96,6 +99,7 @@ fn the_place_in_the_queue_is_sent_at_once_and_when_it_changes() {
     let sidecar = Sidecar::start();
     let first = sidecar.acquire("p/k", "");
     let wait = "{\"wait\":\"1m\"}";
+
     let mut second = open(&sidecar, "/v1/locks/p/k", wait);
     assert_eq!(
         event(&mut second),
@@ -103,10 +107,12 @@ fn the_place_in_the_queue_is_sent_at_once_and_when_it_changes() {
     );
     let mut third = open(&sidecar, "/v1/locks/p/k", wait);
     assert_eq!(event(&mut third), ("queued".into(), json!({"position": 2})));
+
     release(&sidecar, &first);
     let (name, grant) = event(&mut second);
     assert_eq!(name, "granted");
     assert_eq!(event(&mut third), ("queued".into(), json!({"position": 1})));
+
     drop(second);
     let (name, next) = event(&mut third);
     assert_eq!(name, "granted");
@@ -120,19 +126,23 @@ fn a_stream_that_closes_while_it_waits_gives_up_its_place() {
     let mut raw = open(&sidecar, "/v1/locks/p/k", "{\"wait\":\"1m\"}");
     assert_eq!(event(&mut raw).0, "queued");
     assert_eq!(sidecar.waiters("p"), 1);
+
     drop(raw);
-    sidecar.eventually("nobody waits", |sidecar| sidecar.waiters("p") == 0);
+    sidecar.eventually("the queue is empty", |sidecar| sidecar.waiters("p") == 0);
 }
 
 #[test]
 fn a_refusal_before_the_stream_begins_is_an_ordinary_answer() {
     let sidecar = Sidecar::start();
     sidecar.acquire("p/k", "");
+
     let mut raw = sidecar.connect();
     let answer = raw.call_with("POST", "/v1/locks/p/k", STREAM, "");
     assert_eq!((answer.status, &*answer.code()), (423, "held"));
+
     let answer = raw.call_with("POST", "/v1/locks/p/k", STREAM, "{\"ttl\":\"1h\"}");
-    assert_eq!(answer.status, 422, "and the connection goes on");
+    assert_eq!(answer.status, 422, "the connection stays usable");
+
     let answer = raw.call_with(
         "POST",
         "/v1/locks/p/k",
@@ -142,7 +152,7 @@ fn a_refusal_before_the_stream_begins_is_an_ordinary_answer() {
     assert_eq!((answer.status, &*answer.code()), (400, "invalid_parameter"));
 }
 
-/// RFC 9110, 12.4.2: a weight of zero means "not this".
+/// A weight of zero means "not acceptable" (RFC 9110, section 12.4.2).
 #[test]
 fn a_stream_that_is_not_wanted_is_not_opened() {
     let sidecar = Sidecar::start();
@@ -156,6 +166,7 @@ fn a_stream_that_is_not_wanted_is_not_opened() {
         assert_eq!(answer.header("content-type"), Some("application/json"));
         assert!(is_held(&sidecar, key));
     }
+
     let mut raw = sidecar.connect();
     let accept = "Accept: text/event-stream;q=0.5\r\n";
     raw.send(request("POST", "/v1/locks/p/c", accept, ""));
@@ -168,11 +179,13 @@ fn a_wait_that_times_out_ends_the_stream_with_the_problem() {
     sidecar.acquire("p/k", "{\"owner\":\"me\"}");
     let mut raw = open(&sidecar, "/v1/locks/p/k", "{\"wait\":\"300ms\"}");
     assert_eq!(event(&mut raw).0, "queued");
+
     let (name, problem) = event(&mut raw);
     assert_eq!(
         (&*name, &problem["code"], &problem["holder"]["owner"]),
         ("failed", &json!("held"), &json!("me"))
     );
+
     assert_eq!(event(&mut raw).0, "end");
     raw.until(b"\r\n");
     raw.ends();
@@ -183,8 +196,10 @@ fn lost_is_the_last_event() {
     let sidecar = Sidecar::start();
     let mut raw = open(&sidecar, "/v1/locks/p/k", "{\"maxHold\":\"400ms\"}");
     assert_eq!(event(&mut raw).0, "granted");
+
     let (name, data) = event(&mut raw);
     assert_eq!((&*name, &data["reason"]), ("lost", &json!("max_hold")));
+
     assert_eq!(event(&mut raw).0, "end");
     raw.until(b"\r\n");
     raw.ends();
@@ -195,6 +210,7 @@ fn a_quiet_stream_has_only_the_last_event_after_the_grant() {
     let sidecar = Sidecar::start();
     let ask = "{\"ttl\":\"1s\",\"maxHold\":\"1200ms\",\"events\":\"last\"}";
     let mut raw = open(&sidecar, "/v1/locks/p/k", ask);
+
     assert_eq!(event(&mut raw).0, "granted");
     let (name, data) = event(&mut raw);
     assert_eq!((&*name, &data["reason"]), ("lost", &json!("max_hold")));
@@ -211,13 +227,16 @@ fn only_a_stream_may_wait_without_limit_or_have_its_options() {
     ] {
         let mut ask = json!({ "wait": "1m" });
         ask[field] = value.into();
-        let (key, ask) = (format!("p/{value}"), ask.to_string());
+        let key = format!("p/{value}");
+        let ask = ask.to_string();
+
         let path = format!("/v1/locks/{key}");
         let refused = sidecar.call("POST", &path, &ask);
         assert_eq!(
             (refused.status, &refused.json()["field"]),
             (422, &json!(field))
         );
+
         let holder = sidecar.acquire(&key, "");
         let mut raw = open(&sidecar, &path, &ask);
         assert_eq!(event(&mut raw).0, "queued");
@@ -226,7 +245,8 @@ fn only_a_stream_may_wait_without_limit_or_have_its_options() {
     }
 }
 
-/// A stopped process keeps its connection, so only its renewals show that it works. It makes them as the recipes do.
+/// A suspended process keeps its connection open, so only its renewals show that it is still
+/// working.
 #[test]
 fn a_stream_with_manual_renewal_ends_when_its_owner_stops_renewing() {
     let sidecar = Sidecar::start();
@@ -235,6 +255,9 @@ fn a_stream_with_manual_renewal_ends_when_its_owner_stops_renewing() {
     let (name, grant) = event(&mut raw);
     assert_eq!(name, "granted");
     let renew = format!("/v1/leases/{}/renew", grant["leaseId"].as_str().unwrap());
+
+    // Renew five times in response to events, as the client recipes in the documentation do, and
+    // then stop.
     let mut renewals = 0;
     let reason = loop {
         let (name, data) = event(&mut raw);
@@ -246,9 +269,10 @@ fn a_stream_with_manual_renewal_ends_when_its_owner_stops_renewing() {
             assert_eq!(sidecar.call("POST", &renew, "").status, 200);
         }
     };
+
     assert_eq!((renewals, reason), (5, json!("not_renewed")));
     assert_eq!(event(&mut raw).0, "end");
-    sidecar.eventually("it is free", |sidecar| !is_held(sidecar, "k"));
+    sidecar.eventually("the key is free", |sidecar| !is_held(sidecar, "k"));
 }
 
 #[test]
@@ -261,6 +285,7 @@ fn several_keys_can_be_held_by_one_stream() {
         ("granted", &json!("a"))
     );
     assert!(is_held(&sidecar, "a") && is_held(&sidecar, "b"));
+
     drop(raw);
     sidecar.eventually("both are released", |sidecar| {
         !is_held(sidecar, "a") && !is_held(sidecar, "b")
@@ -272,6 +297,7 @@ fn a_release_by_id_ends_the_stream_too() {
     let sidecar = Sidecar::start();
     let mut raw = open(&sidecar, "/v1/locks/p/k", "");
     let (_, grant) = event(&mut raw);
+
     assert_eq!(release(&sidecar, &grant), 204);
     assert_eq!(event(&mut raw), ("released".into(), json!({})));
     assert_eq!(event(&mut raw).0, "end");
@@ -282,11 +308,17 @@ fn the_changes_of_a_lease_can_be_watched() {
     let sidecar = Sidecar::start();
     let grant = sidecar.acquire("p/k", "{\"ttl\":\"1s\"}");
     let path = format!("/v1/leases/{}/events", grant["leaseId"].as_str().unwrap());
+
     let mut raw = sidecar.connect();
     raw.send(request("GET", &path, "", ""));
     begins(&mut raw);
-    assert_eq!(event(&mut raw).0, "renewed", "the state at the start");
+    assert_eq!(
+        event(&mut raw).0,
+        "renewed",
+        "the first event is the current state"
+    );
     assert_eq!(event(&mut raw).0, "renewed");
+
     let mut other = sidecar.connect();
     other.send(request("GET", &path, STREAM, ""));
     begins(&mut other);
@@ -294,8 +326,9 @@ fn the_changes_of_a_lease_can_be_watched() {
     assert_eq!(event(&mut raw).0, "renewed");
     assert!(
         is_held(&sidecar, "k"),
-        "a watcher that leaves releases nothing"
+        "closing a watch must not release the lease"
     );
+
     assert_eq!(release(&sidecar, &grant), 204);
     while event(&mut raw).0 != "released" {}
     assert_eq!(event(&mut raw).0, "end");
@@ -306,10 +339,12 @@ fn a_drain_sends_lost() {
     let mut sidecar = Sidecar::start();
     let mut raw = open(&sidecar, "/v1/locks/p/k", "");
     assert_eq!(event(&mut raw).0, "granted");
+
     sidecar.signal("TERM");
     let (name, data) = event(&mut raw);
     assert_eq!((&*name, &data["reason"]), ("lost", &json!("draining")));
     assert_eq!(event(&mut raw).0, "end");
+
     assert_eq!(sidecar.process.wait().unwrap().code(), Some(0));
 }
 
@@ -318,6 +353,7 @@ fn http_1_0_gets_its_events_without_chunks() {
     let sidecar = Sidecar::start();
     let mut raw = sidecar.connect();
     raw.send("POST /v1/locks/p/k HTTP/1.0\r\nHost: localhost\r\nAccept: text/event-stream\r\n\r\n");
+
     assert_eq!(raw.head().unwrap().header("transfer-encoding"), None);
     assert!(
         raw.until(b"\n\n")
@@ -325,16 +361,21 @@ fn http_1_0_gets_its_events_without_chunks() {
     );
 }
 
-/// S4: a lease is renewed only while there are signs of its owner's life.
+/// The sidecar renews a lease only while its owner shows activity, and an open stream counts as
+/// activity.
 #[test]
 fn an_open_stream_keeps_a_lease_from_its_idle_limit() {
     let policy = POLICY.replace("maxTtl: 5m", "maxTtl: 5m, idle: 1s");
     let sidecar = Sidecar::with(&[("p", &policy)], |_| ());
+
     let mut held = open(&sidecar, "/v1/locks/p/stream", "{\"ttl\":\"500ms\"}");
     assert_eq!(event(&mut held).0, "granted");
     let grant = sidecar.acquire("p/forgotten", "{\"ttl\":\"500ms\"}");
     let path = format!("/v1/leases/{}", grant["leaseId"].as_str().unwrap());
-    sidecar.eventually("it is idle", |sidecar| !is_held(sidecar, "forgotten"));
+
+    sidecar.eventually("the idle lease ends", |sidecar| {
+        !is_held(sidecar, "forgotten")
+    });
     assert_eq!(sidecar.call("GET", &path, "").json()["reason"], "idle");
     assert!(is_held(&sidecar, "stream"));
 }

@@ -1,7 +1,9 @@
-//! `sidecar.auth: Token`.
+//! Bearer token authentication, which a policy enables with `sidecar.auth: Token`.
 
 use crate::sidecar::{POLICY, Sidecar};
 
+/// Starts a sidecar with the policy `guarded`, which requires a token, and the policy `open`, which
+/// does not. Also returns the token.
 fn start() -> (Sidecar, String) {
     let guarded = format!("{POLICY}sidecar: {{auth: Token}}\n");
     let sidecar = Sidecar::with(&[("guarded", &guarded), ("open", POLICY)], |command| {
@@ -44,6 +46,7 @@ fn calls_under_the_policy_need_the_token() {
             );
             assert!(!answer.body.contains(&token));
         }
+
         let line = format!("Authorization: bearer {token}\r\n");
         let answer = sidecar.connect().call_with(method, path, &line, body);
         assert!(
@@ -51,10 +54,11 @@ fn calls_under_the_policy_need_the_token() {
             "{method} {path}: {answer:?}"
         );
     }
+
     assert_eq!(
         sidecar.call("POST", "/v1/locks/open/k", "").status,
         200,
-        "another policy does not"
+        "other policies need no token"
     );
 }
 
@@ -67,6 +71,7 @@ fn leases_of_the_policy_need_it_too() {
         .call_with("POST", "/v1/locks/guarded/k", &line, "")
         .json();
     let path = format!("/v1/leases/{}", grant["leaseId"].as_str().unwrap());
+
     for (method, tail) in [
         ("GET", ""),
         ("POST", "/renew"),
@@ -80,6 +85,7 @@ fn leases_of_the_policy_need_it_too() {
             "{method} {tail}"
         );
     }
+
     assert_eq!(
         sidecar
             .connect()
@@ -94,6 +100,7 @@ fn leases_of_the_policy_need_it_too() {
             .status,
         204
     );
+
     let open = sidecar.acquire("open/k", "");
     assert_eq!(
         sidecar
@@ -111,12 +118,14 @@ fn leases_of_the_policy_need_it_too() {
 fn without_a_token_file_every_call_is_refused() {
     let guarded = format!("{POLICY}sidecar: {{auth: Token}}\n");
     let sidecar = Sidecar::with(&[("guarded", &guarded)], |_| ());
+
     let answer = sidecar.connect().call_with(
         "POST",
         "/v1/locks/guarded/k",
         "Authorization: Bearer x\r\n",
         "",
     );
+
     assert_eq!((answer.status, &*answer.code()), (503, "policy_not_ready"));
     assert_eq!(answer.json()["reason"], "TokenMissing");
 }

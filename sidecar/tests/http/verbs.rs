@@ -1,4 +1,4 @@
-//! Successful answers of all calls, and callers that leave.
+//! The ordinary behavior of each API call, and callers that disconnect while they wait.
 
 use std::time::Duration;
 
@@ -14,7 +14,9 @@ const WAIT: &str = "{\"wait\":\"1m\"}";
 #[test]
 fn a_grant_has_the_lease_and_its_terms() {
     let sidecar = Sidecar::start();
+
     let grant = sidecar.acquire("p/a/b", "{\"ttl\":\"3s\",\"wait\":\"0s\",\"owner\":\"me\",\"mode\":\"exclusive\",\"renew\":\"manual\",\"maxHold\":\"1m\"}");
+
     let fields: Vec<&str> = grant
         .as_object()
         .unwrap()
@@ -34,32 +36,26 @@ fn a_grant_has_the_lease_and_its_terms() {
     ];
     expected.sort_unstable();
     assert_eq!(fields, expected);
-    assert_eq!(
-        (
-            &grant["policy"],
-            &grant["key"],
-            &grant["mode"],
-            &grant["ttlMs"]
-        ),
-        (
-            &json!("p"),
-            &json!("a/b"),
-            &json!("exclusive"),
-            &json!(3_000)
-        )
-    );
-    // The deadline is a hundredth of the ttl and 2 ms earlier than the ttl.
+
+    assert_eq!(grant["policy"], "p");
+    assert_eq!(grant["key"], "a/b");
+    assert_eq!(grant["mode"], "exclusive");
+    assert_eq!(grant["ttlMs"], json!(3_000));
+
+    // The deadline is the ttl minus 1 % and 2 ms.
     let left = grant["expiresInMs"].as_u64().unwrap();
     assert!((1..=2_968).contains(&left), "{left}");
     let token = grant["fencingToken"].as_u64().unwrap();
     assert!((1..1 << 53).contains(&token));
     assert_eq!(grant["leaseId"].as_str().unwrap().len(), 32);
+
     let holder = sidecar.call("GET", "/v1/locks/p/a/b", "").json();
     assert_eq!(
         (&holder["held"], &holder["owner"], &holder["fencingToken"]),
         (&json!(true), &json!("me"), &json!(token))
     );
     assert_eq!(holder["holders"].as_array().unwrap().len(), 1);
+
     let free = sidecar.call("GET", "/v1/locks/p/free", "").json();
     assert_eq!(
         free,
@@ -71,24 +67,22 @@ fn a_grant_has_the_lease_and_its_terms() {
 fn a_held_key_is_423_with_its_holder() {
     let sidecar = Sidecar::start();
     let token = sidecar.acquire("p/k", "{\"owner\":\"me\"}")["fencingToken"].clone();
+
     for body in ["", "{\"wait\":\"100ms\"}"] {
         let answer = sidecar.call("POST", "/v1/locks/p/k", body);
         assert_eq!((answer.status, &*answer.code()), (423, "held"));
+
         let problem = answer.json();
-        assert_eq!(
-            (
-                &problem["holder"]["owner"],
-                &problem["holder"]["mode"],
-                &problem["key"]
-            ),
-            (&json!("me"), &json!("exclusive"), &json!("k"))
-        );
+        assert_eq!(problem["holder"]["owner"], "me");
+        assert_eq!(problem["holder"]["mode"], "exclusive");
+        assert_eq!(problem["key"], "k");
         assert_eq!(
             problem["holder"]["fencingToken"]
                 .as_u64()
                 .map(|shown| shown / 1024),
             token.as_u64().map(|token| token / 1024)
         );
+
         let seconds: u64 = answer.header("retry-after").unwrap().parse().unwrap();
         let millis = problem["retryAfterMs"].as_u64().unwrap();
         assert_eq!(seconds, millis.div_ceil(1_000), "{problem}");
@@ -100,6 +94,7 @@ fn the_only_policy_is_also_called_dash() {
     let one = Sidecar::start();
     assert_eq!(one.acquire("-/k", "")["policy"], "p");
     assert_eq!(one.call("GET", "/v1/locks/-", "").json()["policy"], "p");
+
     let two = Sidecar::with(&[("p", POLICY), ("q", POLICY)], |_| ());
     let answer = two.call("POST", "/v1/locks/-/k", "");
     assert_eq!((answer.status, &*answer.code()), (404, "ambiguous_policy"));
@@ -111,18 +106,16 @@ fn the_only_policy_is_also_called_dash() {
 fn shared_leases_live_beside_each_other() {
     let sidecar = Sidecar::start();
     let shared = "{\"mode\":\"shared\"}";
-    let (first, second) = (
-        sidecar.acquire("p/k", shared),
-        sidecar.acquire("p/k", shared),
-    );
-    assert_eq!(
-        (&first["mode"], &second["mode"]),
-        (&json!("shared"), &json!("shared"))
-    );
+    let first = sidecar.acquire("p/k", shared);
+    let second = sidecar.acquire("p/k", shared);
+
+    assert_eq!(first["mode"], "shared");
+    assert_eq!(second["mode"], "shared");
     assert!(second["fencingToken"].as_u64() > first["fencingToken"].as_u64());
     assert_eq!(sidecar.call("POST", "/v1/locks/p/k", "").status, 423);
     let holders = sidecar.call("GET", "/v1/locks/p/k", "").json();
     assert_eq!(holders["holders"].as_array().unwrap().len(), 2, "{holders}");
+
     for grant in [first, second] {
         let path = format!(
             "/v1/leases/{}?confirm=true",
@@ -147,11 +140,15 @@ fn several_keys_are_taken_all_or_none() {
     assert!(
         grant.get("key").is_none() && grant["leaseId"].is_string() && grant["expiresInMs"].is_u64()
     );
+
+    // `b` is held, so the request must not keep `x` either.
     let answer = sidecar.call("POST", "/v1/locks/p", "{\"keys\":[\"x\",\"b\"]}");
     assert_eq!((answer.status, &answer.json()["key"]), (423, &json!("b")));
     sidecar.eventually("x is free", |sidecar| {
         sidecar.call("GET", "/v1/locks/p/x", "").json()["held"] == false
     });
+
+    // One lease covers all three keys.
     let path = format!("/v1/leases/{}", grant["leaseId"].as_str().unwrap());
     assert_eq!(
         sidecar.call("GET", &path, "").json()["grants"]
@@ -169,8 +166,11 @@ fn several_keys_are_taken_all_or_none() {
             false
         );
     }
+
     let one = sidecar.acquire("p", "{\"keys\":[\"a\"]}");
     assert_eq!(one["grants"].as_array().unwrap().len(), 1);
+
+    // The list must contain from 1 to 64 distinct, valid keys.
     let many: Vec<String> = (0..65).map(|n| format!("\"k{n}\"")).collect();
     for (keys, status) in [
         ("[]", 422),
@@ -199,17 +199,14 @@ fn the_list_shows_leases_holds_and_waiters() {
     sidecar.acquire("p/k", "{\"owner\":\"me\"}");
     let mut waiting = sidecar.connect();
     waiting.send(request("POST", "/v1/locks/p/k", "", WAIT));
-    sidecar.eventually("it waits", |sidecar| sidecar.waiters("p") == 1);
+    sidecar.eventually("the caller is queued", |sidecar| sidecar.waiters("p") == 1);
+
     let list = sidecar.call("GET", "/v1/locks/p", "").json();
-    assert_eq!(
-        (
-            &list["policy"],
-            &list["backend"],
-            &list["leaseCount"],
-            &list["holdCount"]
-        ),
-        (&json!("p"), &json!("memory"), &json!(1), &json!(1))
-    );
+
+    assert_eq!(list["policy"], "p");
+    assert_eq!(list["backend"], "memory");
+    assert_eq!(list["leaseCount"], json!(1));
+    assert_eq!(list["holdCount"], json!(1));
     assert_eq!(
         list["holds"],
         json!([{"key": "k", "held": true, "leases": 1, "waiters": 1}])
@@ -227,7 +224,8 @@ fn a_waiter_is_served_when_the_key_is_released() {
     let first = sidecar.acquire("p/k", "");
     let mut waiting = sidecar.connect();
     waiting.send(request("POST", "/v1/locks/p/k", "", WAIT));
-    sidecar.eventually("it waits", |sidecar| sidecar.waiters("p") == 1);
+    sidecar.eventually("the caller is queued", |sidecar| sidecar.waiters("p") == 1);
+
     assert_eq!(
         sidecar
             .call(
@@ -238,12 +236,14 @@ fn a_waiter_is_served_when_the_key_is_released() {
             .status,
         204
     );
+
     let second = waiting.answer().json();
     assert!(second["fencingToken"].as_u64() > first["fencingToken"].as_u64());
     assert!(second["waitedMs"].as_u64().is_some());
 }
 
-/// Law 5.
+/// A waiter that disconnects leaves the queue, and the next one is served (invariant:
+/// Cancellation).
 #[test]
 fn a_waiter_that_closed_is_forgotten_within_a_second() {
     let sidecar = Sidecar::start();
@@ -251,15 +251,19 @@ fn a_waiter_that_closed_is_forgotten_within_a_second() {
     let mut left = sidecar.connect();
     left.send(request("POST", "/v1/locks/p/k", "", WAIT));
     let mut stays = sidecar.connect();
-    sidecar.eventually("it waits", |sidecar| sidecar.waiters("p") == 1);
+    sidecar.eventually("the caller is queued", |sidecar| sidecar.waiters("p") == 1);
     stays.send(request("POST", "/v1/locks/p/k", "", WAIT));
-    sidecar.eventually("both wait", |sidecar| sidecar.waiters("p") == 2);
+    sidecar.eventually("both callers are queued", |sidecar| {
+        sidecar.waiters("p") == 2
+    });
+
     let clock = pawl_kit::clock::Clock::system();
     let start = clock.now();
     drop(left);
-    sidecar.eventually("one left", |sidecar| sidecar.waiters("p") == 1);
+    sidecar.eventually("one waiter is removed", |sidecar| sidecar.waiters("p") == 1);
     let took = clock.now().saturating_since(start);
     assert!(took < Duration::from_secs(1), "{took:?}");
+
     sidecar.call(
         "DELETE",
         &format!("/v1/leases/{}", first["leaseId"].as_str().unwrap()),
@@ -268,21 +272,25 @@ fn a_waiter_that_closed_is_forgotten_within_a_second() {
     assert_eq!(stays.answer().status, 200);
 }
 
-/// Law 5, for a caller that fills its socket before it leaves.
+/// The disconnect must be detected even if many pipelined requests are still unread in the socket
+/// (invariant: Cancellation).
 #[test]
 fn a_waiter_that_closed_behind_much_that_it_sent_is_forgotten() {
     let sidecar = Sidecar::start();
     sidecar.acquire("p/k", "");
     let mut left = sidecar.connect();
     left.send(request("POST", "/v1/locks/p/k", "", WAIT));
-    sidecar.eventually("it waits", |sidecar| sidecar.waiters("p") == 1);
+    sidecar.eventually("the caller is queued", |sidecar| sidecar.waiters("p") == 1);
+
     left.send(request("GET", "/v1/locks/p", "", "").repeat(1_000));
     assert_eq!(sidecar.waiters("p"), 1);
+
     drop(left);
-    sidecar.eventually("it left", |sidecar| sidecar.waiters("p") == 0);
+    sidecar.eventually("the queue is empty", |sidecar| sidecar.waiters("p") == 0);
 }
 
-/// A caller that has closed its sending side still gets an answer that needs no waiting.
+/// A caller that has closed its sending half still gets a response, unless it would have to wait
+/// for the key.
 #[test]
 fn a_half_closed_caller_is_answered_but_does_not_wait() {
     let sidecar = Sidecar::start();
@@ -293,14 +301,17 @@ fn a_half_closed_caller_is_answered_but_does_not_wait() {
         .answer();
     assert_eq!(answer.status, 200);
     raw.ends();
+
+    // The key is now held, so this request is dropped.
     let mut raw = sidecar.connect();
     raw.send(request("POST", "/v1/locks/p/k", "", WAIT))
         .shut()
         .ends();
-    sidecar.eventually("nobody waits", |sidecar| sidecar.waiters("p") == 0);
+    sidecar.eventually("the queue is empty", |sidecar| sidecar.waiters("p") == 0);
 }
 
-/// Law 5: a grant that races with the caller's leaving, in every order in which the event loop may see both.
+/// A grant that races with the caller's disconnect must not keep the key (invariant: Cancellation).
+/// The test repeats the race, because the event loop may see the two events in either order.
 #[test]
 fn a_grant_that_raced_a_leaving_caller_is_given_up() {
     let sidecar = Sidecar::start();
@@ -310,12 +321,15 @@ fn a_grant_that_raced_a_leaving_caller_is_given_up() {
         let mut releases = sidecar.connect();
         let mut left = sidecar.connect();
         left.send(request("POST", "/v1/locks/p/k", "", WAIT));
-        sidecar.eventually("it waits", |sidecar| sidecar.waiters("p") == 1);
+        sidecar.eventually("the caller is queued", |sidecar| sidecar.waiters("p") == 1);
+
+        // Suspend the sidecar, so that it sees the release and the disconnect at the same time.
         sidecar.signal("STOP");
         releases.send(request("DELETE", &path, "", ""));
         drop(left);
         sidecar.signal("CONT");
         assert_eq!(releases.answer().status, 204);
+
         let next = sidecar.acquire("p/k", "{\"wait\":\"1s\"}");
         let path = format!("/v1/leases/{}", next["leaseId"].as_str().unwrap());
         assert_eq!(sidecar.call("DELETE", &path, "").status, 204);
@@ -329,6 +343,7 @@ fn the_unix_socket_serves_the_same_whatever_host_is_named() {
             .with_file_name("pawl.sock");
         command.arg("--socket").arg(path);
     });
+
     let mut raw = Raw::connect_unix(&sidecar.socket());
     assert_eq!(
         raw.send("POST /v1/locks/p/k HTTP/1.1\r\nHost: pawl.internal\r\n\r\n")
@@ -342,16 +357,18 @@ fn the_unix_socket_serves_the_same_whatever_host_is_named() {
             .status,
         400
     );
+
     let mut waiting = Raw::connect_unix(&sidecar.socket());
     waiting.send(request("POST", "/v1/locks/p/k", "", WAIT));
-    sidecar.eventually("it waits", |sidecar| sidecar.waiters("p") == 1);
+    sidecar.eventually("the caller is queued", |sidecar| sidecar.waiters("p") == 1);
     drop(waiting);
-    sidecar.eventually("it left", |sidecar| sidecar.waiters("p") == 0);
+    sidecar.eventually("the queue is empty", |sidecar| sidecar.waiters("p") == 0);
+
     let path = sidecar.socket();
     sidecar.signal("TERM");
     let mut sidecar = sidecar;
     assert_eq!(sidecar.process.wait().unwrap().code(), Some(0));
-    assert!(!path.exists(), "the socket is removed");
+    assert!(!path.exists(), "the socket must be removed on exit");
 }
 
 #[test]
@@ -360,8 +377,10 @@ fn ipv6_has_the_same_port_and_status_tells_where() {
     let status = Raw::connect(sidecar.admin)
         .call("GET", "/status", "")
         .json();
+
     let port = sidecar.address.port();
     assert_eq!(status["addresses"][0], format!("http://127.0.0.1:{port}"));
+
     if std::net::TcpListener::bind("[::1]:0").is_ok() {
         assert_eq!(status["addresses"][1], format!("http://[::1]:{port}"));
         let v6 = format!("[::1]:{port}").parse().unwrap();

@@ -5,7 +5,7 @@ fn parse(body: impl AsRef<[u8]>, verb: Verb) -> Result<Body, BodyError> {
 }
 
 fn error(body: impl AsRef<[u8]>) -> BodyError {
-    parse(body, Verb::AcquireSeveral).expect_err("the body is wrong")
+    parse(body, Verb::AcquireSeveral).expect_err("the body should be invalid")
 }
 
 #[test]
@@ -21,6 +21,7 @@ fn each_field_is_read_and_its_example_is_valid() {
         let body = format!("{{\"{field}\":{}}}", example(field));
         assert_ne!(parse(body, Verb::AcquireSeveral).unwrap(), Body::default());
     }
+
     assert_ne!(
         parse(example("fencingToken"), Verb::Fence).unwrap(),
         Body::default()
@@ -52,6 +53,7 @@ fn invalid_json_and_other_values_have_different_errors() {
     ] {
         assert!(matches!(error(wrong), BodyError::NotJson(_)), "{wrong:?}");
     }
+
     for wrong in [&b"[]"[..], b"1", b"null", b"\"x\"", b"true", b"[[[[]]]]"] {
         assert_eq!(error(wrong), BodyError::NotAnObject, "{wrong:?}");
     }
@@ -76,6 +78,7 @@ fn unknown_and_duplicate_fields_are_named() {
         error(r#"{"ttl":null,"\u0074tl":"1s"}"#),
         BodyError::Duplicate("ttl")
     );
+
     let long = format!("{{\"{}\":1}}", "x".repeat(1000));
     assert!(error(long).to_string().len() < 200);
 }
@@ -91,6 +94,7 @@ fn values_have_the_type_of_their_field() {
             .map(|key| Key::try_new(key).ok())
             .collect()
     );
+
     for wrong in ["-1s", "1", "1.5s", "1 s", "", "1d", "999999s", "s"] {
         let error = error(format!("{{\"ttl\":\"{wrong}\"}}")).to_string();
         assert!(
@@ -98,6 +102,7 @@ fn values_have_the_type_of_their_field() {
             "{error}"
         );
     }
+
     for (wrong, problem) in [
         (r#"{"ttl":1}"#, "is a number and not a text"),
         (r#"{"ttl":true}"#, "is a boolean and not a text"),

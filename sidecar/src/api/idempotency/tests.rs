@@ -9,11 +9,12 @@ fn replays() -> (Rc<Numbers>, pawl_kit::clock::ManualClockHandle) {
     (Replays::new(clock), hand)
 }
 
-/// The request with this key and body.
+/// Builds the idempotency key of a request with the given body.
 fn request<'a>(key: &'a str, body: &str) -> RequestKey<'a> {
     RequestKey::try_new(key.as_bytes(), Sha256::digest(body).into()).unwrap()
 }
 
+/// Unwraps the work of a request that is expected to be in flight.
 fn work(begun: Result<Begun<u32, ()>, ApiError>) -> Shared<Work<u32, ()>> {
     match begun {
         Ok(Begun::Work(work)) => work,
@@ -36,10 +37,13 @@ fn never(_: Ticket<u32, ()>) -> futures::future::Pending<Done<u32, ()>> {
 #[test]
 fn a_success_is_replayed_for_the_same_request_alone() {
     let (replays, _hand) = replays();
+
     let first = work(replays.begin(&request("a", "1"), seven)).now_or_never();
     assert!(matches!(first, Some(Ok((7, None)))));
+
     let again = replays.begin(&request("a", "1"), never);
     assert!(matches!(again, Ok(Begun::Done(7, None))));
+
     let other = replays.begin(&request("a", "2"), never);
     assert!(matches!(other, Err(ApiError::Mismatch)));
 }
@@ -49,8 +53,10 @@ fn a_guard_is_shared_while_a_caller_has_it_and_not_kept_after_that() {
     let (replays, _hand) = replays();
     let start = |_| ready(Ok((7, Some(Rc::new(())))));
     let first = work(replays.begin(&request("a", "1"), start)).now_or_never();
+
     let again = replays.begin(&request("a", "1"), never);
     assert!(matches!(again, Ok(Begun::Done(7, Some(_)))));
+
     drop((first, again));
     let later = replays.begin(&request("a", "1"), never);
     assert!(matches!(later, Ok(Begun::Done(7, None))));
@@ -59,8 +65,10 @@ fn a_guard_is_shared_while_a_caller_has_it_and_not_kept_after_that() {
 #[test]
 fn a_failure_is_tried_anew() {
     let (replays, _hand) = replays();
+
     let first = work(replays.begin(&request("a", "1"), failure)).now_or_never();
     assert!(matches!(first, Some(Err(_))));
+
     let again = work(replays.begin(&request("a", "2"), seven)).now_or_never();
     assert!(matches!(again, Some(Ok(_))));
 }
@@ -73,14 +81,17 @@ fn a_second_caller_joins_and_goes_on_when_the_first_leaves() {
         receiver.await.unwrap();
         Ok((7, None))
     };
+
     let mut first = work(replays.begin(&request("a", "1"), start));
     assert!((&mut first).now_or_never().is_none());
+
     let mut second = work(replays.begin(&request("a", "1"), never));
     assert!(matches!(
         replays.begin(&request("a", "2"), never),
         Err(ApiError::Mismatch)
     ));
     assert!((&mut second).now_or_never().is_none());
+
     drop(first);
     sender.send(()).unwrap();
     assert!(matches!(second.now_or_never(), Some(Ok(_))));
@@ -90,6 +101,7 @@ fn a_second_caller_joins_and_goes_on_when_the_first_leaves() {
 fn a_request_that_all_callers_left_is_forgotten() {
     let (replays, _hand) = replays();
     drop(work(replays.begin(&request("a", "1"), never)));
+
     let anew = work(replays.begin(&request("a", "2"), seven)).now_or_never();
     assert!(matches!(anew, Some(Ok(_))));
 }
@@ -100,10 +112,12 @@ fn memory_is_bounded_in_number_and_age() {
     for n in 0..2 * MAX_OUTCOMES {
         work(replays.begin(&request(&n.to_string(), "1"), seven)).now_or_never();
     }
+
     let state = replays.table.borrow();
     let sizes = (state.entries.len(), state.done.len());
     assert_eq!(sizes, (MAX_OUTCOMES, MAX_OUTCOMES));
     drop(state);
+
     hand.advance(MAX_AGE + Duration::from_nanos(1));
     let last = (2 * MAX_OUTCOMES - 1).to_string();
     assert!(matches!(
@@ -117,12 +131,15 @@ fn memory_is_bounded_in_number_and_age() {
 fn failures_and_abandoned_requests_push_out_no_success() {
     let (replays, hand) = replays();
     work(replays.begin(&request("first", "1"), seven)).now_or_never();
+
     for n in 0..2 * MAX_OUTCOMES {
         let key = n.to_string();
         work(replays.begin(&request(&key, "1"), failure)).now_or_never();
         drop(work(replays.begin(&request(&key, "2"), never)));
     }
+
     assert_eq!(replays.table.borrow().entries.len(), 1);
+
     hand.advance(MAX_AGE);
     let again = replays.begin(&request("first", "1"), never);
     assert!(matches!(again, Ok(Begun::Done(7, None))));
@@ -136,11 +153,14 @@ fn an_outcome_is_remembered_from_when_it_was_there() {
         receiver.await.unwrap();
         Ok((7, None))
     };
+
     let mut slow = work(replays.begin(&request("a", "1"), start));
     assert!((&mut slow).now_or_never().is_none());
+
     hand.advance(MAX_AGE);
     sender.send(()).unwrap();
     assert!(slow.now_or_never().is_some());
+
     hand.advance(MAX_AGE);
     let again = replays.begin(&request("a", "1"), never);
     assert!(matches!(again, Ok(Begun::Done(7, None))));

@@ -1,17 +1,17 @@
-//! The reasons to refuse a request by its bytes.
+//! Errors at the HTTP level, which are detected before a request is routed.
 
-/// The reason to refuse a request. The connection is closed after each of these, because the next request on it cannot
-/// be found safely.
+/// Why a request was rejected. The connection is always closed afterwards, because the start of the
+/// next request cannot be determined safely.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum Reject {
-    /// The bytes are not HTTP/1 (a TLS hello, HTTP/0.9, the preface of HTTP/2). The connection is closed without an
-    /// answer, which the client would not understand.
+    /// The bytes are not HTTP/1.x, but for example a TLS hello, HTTP/0.9 or the HTTP/2 preface. No
+    /// response is sent, because the client would not understand it.
     #[error("this is not HTTP/1.1")]
     NotHttp,
-    /// The head or the body's framing is not well-formed, or ambiguous.
+    /// The head or the body's framing is malformed or ambiguous.
     #[error("{0}")]
     Malformed(&'static str),
-    /// A header that may stand once is there twice.
+    /// A header that may appear only once is repeated.
     #[error("{0} is given twice")]
     Twice(&'static str),
     /// `Host` names another server.
@@ -35,10 +35,10 @@ pub enum Reject {
     /// The body is compressed.
     #[error("the body has a Content-Encoding; send it as it is")]
     ContentEncoding,
-    /// `Expect` has a value other than `100-continue`.
+    /// The `Expect` header has a value other than `100-continue`.
     #[error("Expect is refused: only 100-continue is known")]
     Expectation,
-    /// The version of HTTP is not supported.
+    /// The HTTP version is not supported.
     #[error("only HTTP/1.1 and HTTP/1.0 are supported")]
     Version,
     /// The request did not arrive in time.
@@ -47,12 +47,14 @@ pub enum Reject {
 }
 
 impl Reject {
-    /// The reason for a fault that httparse found in the head that `bytes` begin with.
+    /// Classifies an error that httparse reported for the request head at the start of `bytes`.
     pub(super) fn of_head(error: httparse::Error, bytes: &[u8]) -> Self {
         use httparse::Error;
+
         let mut lines = bytes.split(|byte| matches!(byte, b'\r' | b'\n'));
         let line = lines.next().unwrap_or_default();
         let version = line.rsplit(|byte| *byte == b' ').next().unwrap_or_default();
+
         match error {
             Error::TooManyHeaders => Self::TooManyHeaders,
             Error::HeaderName => Self::Malformed("a header's name is not a token"),

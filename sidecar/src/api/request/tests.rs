@@ -4,7 +4,7 @@ use super::*;
 
 const PORT: Option<u16> = Some(4600);
 
-/// The request that these bytes begin with; nothing if it needs more.
+/// Parses the request at the start of `bytes`. Returns `None` if it is incomplete.
 fn read(bytes: &str) -> Result<Option<Request<'_>>, Reject> {
     Request::read(bytes.as_bytes(), PORT).map(|arrived| match arrived {
         Arrived::Whole(request) => Some(request),
@@ -15,10 +15,11 @@ fn read(bytes: &str) -> Result<Option<Request<'_>>, Reject> {
 fn refused(bytes: &str) -> Reject {
     match read(bytes) {
         Err(reject) => reject,
-        Ok(taken) => unreachable!("{bytes:?} was taken: {taken:?}"),
+        Ok(parsed) => unreachable!("{bytes:?} was accepted: {parsed:?}"),
     }
 }
 
+/// Builds a valid request head with additional header lines.
 fn with(lines: &str) -> String {
     format!("POST /v1/locks/p/a?x=1 HTTP/1.1\r\nHost: localhost:4600\r\n{lines}\r\n")
 }
@@ -44,8 +45,10 @@ fn a_request_is_read_as_it_is() {
         Request::read(head.as_bytes(), PORT),
         Ok(Arrived::Expectation)
     );
+
     let begun = head.clone() + "1";
     assert_eq!(Request::read(begun.as_bytes(), PORT), Ok(Arrived::Partial));
+
     let bytes = head.clone() + "1234567GET /";
     let request = read(&bytes).unwrap().unwrap();
     assert_eq!(
@@ -76,6 +79,7 @@ fn chunks_are_joined_without_extensions_and_trailers_once_all_have_arrived() {
     for end in 0..whole.len() {
         assert_eq!(read(&whole[..end]), Ok(None), "{:?}", &whole[..end]);
     }
+
     let bytes = whole.clone() + "GET /";
     let request = read(&bytes).unwrap().unwrap();
     assert_eq!(
@@ -120,6 +124,7 @@ fn chunks_and_their_framing_are_bounded_even_without_an_end() {
     let most = "10\r\n0123456789abcdef\r\n".repeat(MAX_BODY / 16);
     let bytes = chunks(&(most.clone() + "0\r\n\r\n"));
     assert_eq!(read(&bytes).unwrap().unwrap().body.len(), MAX_BODY);
+
     for endless in [
         most + "1\r\n",
         "ffffffffffffffff\r\n".to_owned(),
@@ -135,6 +140,7 @@ fn chunks_and_their_framing_are_bounded_even_without_an_end() {
 fn bodies_end_in_one_way() {
     assert_eq!(read(&with("")).unwrap().unwrap().body.len(), 0);
     assert_eq!(read(&with("Content-Length: 32768\r\n")), Ok(None));
+
     for wrong in [
         "Content-Length: 1\r\nContent-Length: 1\r\n",
         "Content-Length: 1\r\nContent-Length: 2\r\n",
@@ -156,12 +162,14 @@ fn bodies_end_in_one_way() {
     ] {
         malformed(&with(wrong));
     }
+
     for large in ["32769", "99999999999999999999999999"] {
         assert_eq!(
             refused(&with(&format!("Content-Length: {large}\r\n"))),
             Reject::BodyTooLarge
         );
     }
+
     assert_eq!(
         refused(&with("Content-Encoding: gzip\r\n")),
         Reject::ContentEncoding
@@ -191,6 +199,7 @@ fn lines_and_names_are_strict() {
     ] {
         malformed(&with(wrong));
     }
+
     malformed("GET / HTTP/1.1\nHost: localhost\n\n");
     malformed("GET /\0 HTTP/1.1\r\n");
     malformed("GET  / HTTP/1.1\r\nHost: localhost\r\n\r\n");
@@ -211,6 +220,7 @@ fn only_a_path_is_a_target() {
     ] {
         malformed(&get(wrong));
     }
+
     assert!(read(&get(&format!("/{}", "x".repeat(MAX_TARGET - 1)))).is_ok());
     assert_eq!(
         refused(&get(&format!("/{}", "x".repeat(MAX_TARGET)))),
@@ -219,7 +229,7 @@ fn only_a_path_is_a_target() {
     assert_eq!(
         refused(&format!("GET /{}", "x".repeat(9000))),
         Reject::TargetTooLong,
-        "without an end"
+        "unterminated target"
     );
 }
 
@@ -237,6 +247,7 @@ fn other_protocols_are_recognized() {
     ] {
         assert_eq!(refused(wrong), Reject::NotHttp, "{wrong:?}");
     }
+
     for wrong in ["HTTP/1.2", "HTTP/2.0", "HTTP/3", "HTTP/"] {
         assert_eq!(
             refused(&format!("GET / {wrong}\r\n")),
@@ -244,6 +255,7 @@ fn other_protocols_are_recognized() {
             "{wrong}"
         );
     }
+
     let http10 = |lines: &str| {
         let bytes = format!("GET / HTTP/1.0\r\nHost: localhost\r\n{lines}\r\n");
         read(&bytes).map(|head| head.map(|head| (head.form.is_http10, head.form.keep_alive)))
@@ -261,15 +273,17 @@ fn the_head_is_bounded_in_bytes_and_fields() {
     let fields = |count: usize| "A: b\r\n".repeat(count);
     assert!(read(&with(&fields(MAX_HEADERS - 1))).unwrap().is_some());
     assert_eq!(refused(&with(&fields(MAX_HEADERS))), Reject::TooManyHeaders);
+
     let long = |length: usize| format!("A: {}\r\n", "x".repeat(length));
     let room = MAX_HEAD - with("A: \r\n").len();
     assert!(read(&with(&long(room))).unwrap().is_some());
     assert_eq!(refused(&with(&long(room + 1))), Reject::HeadTooLong);
+
     let endless = with(&long(MAX_HEAD));
     assert_eq!(
         refused(&endless[..MAX_HEAD]),
         Reject::HeadTooLong,
-        "without an end"
+        "unterminated head"
     );
 }
 
@@ -279,6 +293,7 @@ fn only_our_own_host_is_answered() {
         let bytes = format!("GET / HTTP/1.1\r\n{line}\r\n");
         read(&bytes).map(|head| head.is_some())
     };
+
     for ours in [
         "localhost",
         "LOCALHOST:4600",
@@ -290,6 +305,7 @@ fn only_our_own_host_is_answered() {
     ] {
         assert_eq!(host(&format!("Host: {ours}\r\n")), Ok(true), "{ours}");
     }
+
     for foreign in [
         "example.com",
         "example.com:4600",
@@ -314,6 +330,7 @@ fn only_our_own_host_is_answered() {
             "{foreign}"
         );
     }
+
     for wrong in [
         "",
         "Host:\r\n",
@@ -327,6 +344,7 @@ fn only_our_own_host_is_answered() {
         malformed(&bytes);
         assert!(Request::read(bytes.as_bytes(), None).is_err(), "{wrong}");
     }
+
     let any = b"GET / HTTP/1.1\r\nHost: some.name:1\r\n\r\n";
     assert!(matches!(Request::read(any, None), Ok(Arrived::Whole(_))));
 }
@@ -360,7 +378,7 @@ fn a_connection_ends_when_either_side_says_so() {
     }
 }
 
-/// A valid request with some bytes put into it.
+/// Generates a valid request with up to three fragments inserted at random positions.
 fn nearly_a_request() -> impl Strategy<Value = Vec<u8>> {
     let pieces: [&[u8]; 12] = [
         b"\r\n",
@@ -380,6 +398,7 @@ fn nearly_a_request() -> impl Strategy<Value = Vec<u8>> {
         prop::sample::select(pieces.to_vec()),
         any::<prop::sample::Index>(),
     );
+
     prop::collection::vec(piece, 0..4).prop_map(|pieces| {
         let mut bytes = (with("A: b\r\n") + "1\r\nx\r\n0\r\n\r\n").into_bytes();
         for (piece, at) in pieces {
@@ -393,7 +412,8 @@ fn nearly_a_request() -> impl Strategy<Value = Vec<u8>> {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(2_000))]
 
-    /// Later bytes change no verdict, so it does not depend on the pieces in which they arrive.
+    /// Later bytes never change a parse result, so the result does not depend on how the input is
+    /// split into packets.
     #[test]
     fn a_verdict_is_final(bytes in nearly_a_request(), end in any::<prop::sample::Index>()) {
         let whole = Request::read(&bytes, PORT);
@@ -404,7 +424,8 @@ proptest! {
         }
     }
 
-    /// A valid head is not ambiguous: one host, one framing, no control byte, lines that end with CR LF.
+    /// An accepted head has exactly one host, at most one framing header, no NUL bytes, and only CR
+    /// LF line endings.
     #[test]
     fn a_valid_head_is_unambiguous(bytes in nearly_a_request()) {
         if let Ok(Arrived::Whole(request)) = Request::read(&bytes, PORT) {

@@ -1,4 +1,4 @@
-//! The loop that gives events to slots and carries out their actions.
+//! The loop that delivers events to the slots and executes the actions that they return.
 
 use pawl_lock::{
     Instant, LeaseRef,
@@ -11,11 +11,13 @@ use crate::engine::{
 };
 
 impl EngineState {
-    /// Gives the listed events to their slots and carries out the answers, until nothing is left to do. It ends, because
-    /// each event leads to a bounded number of others.
+    /// Delivers the queued events to their slots and executes the resulting actions, until the
+    /// queue is empty. The loop terminates because each event causes only a bounded number of
+    /// further events.
     pub(crate) fn settle(&mut self, now: Instant) {
         let is_draining = self.is_draining();
         let mut actions = std::mem::take(&mut self.actions);
+
         loop {
             let Some(id) = self.slots.step(now, &mut actions) else {
                 if self.slots.tidy_left(&mut self.timers, is_draining) {
@@ -23,11 +25,13 @@ impl EngineState {
                 }
                 break;
             };
+
             for action in actions.drain(..) {
                 self.act(now, id, action);
             }
             self.slots.tidy(id, &mut self.timers, is_draining);
         }
+
         self.actions = actions;
     }
 
@@ -38,11 +42,8 @@ impl EngineState {
             SlotAction::Refuse { waiter, refusal } => self.refused(slot, waiter, refusal),
             SlotAction::RenewFinished { id, result } => self.leases.renewed(id, result),
             SlotAction::LeaseChanged { lease, change } => self.changed(now, slot, lease, change),
-            SlotAction::Confirmed {
-                lease,
-                result: answer,
-            } => {
-                self.leases.confirmed(now, (slot, lease), answer);
+            SlotAction::Confirmed { lease, result } => {
+                self.leases.confirmed(now, (slot, lease), result);
             }
             SlotAction::RetentionEnded { is_reused } => {
                 if let Some(entry) = self.slots.get(slot) {
@@ -68,7 +69,7 @@ impl EngineState {
         }
     }
 
-    /// Does what is due at `now`. The caller settles.
+    /// Fires the timers that are due at `now`. The caller must call [`Self::settle`] afterwards.
     pub(crate) fn tick(&mut self, now: Instant) {
         while let Some(due) = self.timers.take_due(now) {
             match due {

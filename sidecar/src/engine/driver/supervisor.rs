@@ -1,4 +1,5 @@
-//! The keeper of one backend: runs the backend's background work, checks its health, and disconnects it while it is idle.
+//! The supervisor of a backend. It runs the backend's background work, checks its health, and
+//! disconnects it while it is idle.
 
 use std::{rc::Rc, sync::Arc, time::Duration};
 
@@ -14,27 +15,40 @@ use crate::{
     metrics::Operation,
 };
 
-/// The time between two checks of a healthy backend.
+/// The interval between health checks of a healthy backend.
 const INTERVAL: Duration = Duration::from_secs(30);
-/// How long one check may take.
+
+/// The timeout of one health check.
 const TIMEOUT: Duration = Duration::from_secs(5);
-/// The bounds of the backoff while the backend is not healthy. The first is also the shortest time between two checks.
-const BACKOFF: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(30));
-/// After how long without a use the backend is disconnected, and how often that is looked at.
-const IDLE: (Duration, u32) = (Duration::from_mins(1), 6);
-/// The time between two checks of a disconnected backend.
+
+/// The minimum time between two health checks, which is also the lower bound of the backoff.
+const MIN_BACKOFF: Duration = Duration::from_secs(1);
+
+/// The maximum time between two health checks of an unhealthy backend.
+const MAX_BACKOFF: Duration = Duration::from_secs(30);
+
+/// How long a backend must be unused before it is disconnected.
+const IDLE_TIMEOUT: Duration = Duration::from_mins(1);
+
+/// How many times the backend's usage is polled within [`IDLE_TIMEOUT`].
+const IDLE_POLLS: u32 = 6;
+
+/// The interval between health checks of a disconnected backend.
 const IDLE_INTERVAL: Duration = Duration::from_mins(10);
 
-/// Runs until the service is closed.
+/// Supervises a backend until it is closed.
 pub(crate) async fn keep(engine: Engine, service: Rc<PolicyBackend>) {
     let clock = engine.clock();
     let kept = async {
         loop {
+            // Connected: runs until the backend has been disconnected for being idle.
             tokio::select! {
                 () = run(clock, &service) => {}
                 () = look_after(&engine, &service) => {}
                 () = disconnect_when_idle(clock, &service) => {}
             }
+
+            // Disconnected: runs until the backend is used again or has to stay connected.
             tokio::select! {
                 biased;
                 () = service.next_use() => {}
@@ -42,18 +56,20 @@ pub(crate) async fn keep(engine: Engine, service: Rc<PolicyBackend>) {
             }
         }
     };
+
     tokio::select! {
         () = service.closed.notified() => {}
         () = kept => {}
     }
 }
 
-/// Ends when it has disconnected a backend without slots and calls. One that is not ready stays connected, so that its recovery shows.
+/// Waits until the backend has had no slots or calls for [`IDLE_TIMEOUT`], disconnects it, and
+/// returns. An unhealthy backend stays connected, so that its recovery is noticed.
 async fn disconnect_when_idle(clock: &Clock, service: &PolicyBackend) {
-    let (idle, looks) = IDLE;
     let mut unused = 0;
-    while unused < looks || !service.backend.backend.disconnect() {
-        clock.sleep(idle / looks).await;
+    while unused < IDLE_POLLS || !service.backend.backend.disconnect() {
+        clock.sleep(IDLE_TIMEOUT / IDLE_POLLS).await;
+
         let is_ready = service.health.borrow().is_ready() == Some(true);
         unused = if service.take_use() || !is_ready {
             0
@@ -63,36 +79,44 @@ async fn disconnect_when_idle(clock: &Clock, service: &PolicyBackend) {
     }
 }
 
-/// Checks a disconnected backend. Ends when that is not ready, or must stay connected.
+/// Checks a disconnected backend at long intervals, and disconnects it again after each check.
+/// Returns if the backend is unhealthy or has to stay connected.
 async fn check_rarely(engine: &Engine, service: &PolicyBackend) {
     loop {
-        // Pods that started together do not check together.
+        // Add jitter, so that pods that started together do not run their checks together.
         let early = rand::rng().random_range(Duration::ZERO..=IDLE_INTERVAL / 10);
         engine
             .clock()
             .sleep(IDLE_INTERVAL.saturating_sub(early))
             .await;
+
         if !(check(engine, service).await && service.backend.backend.disconnect()) {
             return;
         }
     }
 }
 
-/// Runs the backend's background work. That work never ends by itself; if it does, the backend has a fault, and it is
-/// started again.
-async fn run(clock: &Clock, service: &PolicyBackend) {
+/// Runs the backend's background work. That work should never return. If it does, the backend has a
+/// bug, and the work is restarted.
+async fn run(clock: &Clock, backend: &PolicyBackend) {
     loop {
-        let backend = Arc::clone(&service.backend.backend);
-        let events: Arc<dyn EventHandler> = Arc::clone(&service.mailbox) as _;
-        backend.run(events).await;
-        tracing::error!(policy = %service.settings().name, "the backend's background work ended; starting it again");
-        clock.sleep(BACKOFF.0).await;
+        let client = Arc::clone(&backend.backend.backend);
+        let events: Arc<dyn EventHandler> = Arc::clone(&backend.mailbox) as _;
+        client.run(events).await;
+
+        tracing::error!(
+            policy = %backend.settings().name,
+            "the backend's background work exited unexpectedly; restarting it"
+        );
+        clock.sleep(MIN_BACKOFF).await;
     }
 }
 
+/// Checks the health of a connected backend periodically, with a backoff while it is unhealthy.
 async fn look_after(engine: &Engine, service: &PolicyBackend) {
     let clock = engine.clock();
     let mut failures = 0_u32;
+
     loop {
         let is_well = check(engine, service).await;
         failures = if is_well {
@@ -100,9 +124,11 @@ async fn look_after(engine: &Engine, service: &PolicyBackend) {
         } else {
             failures.saturating_add(1)
         };
-        // A failing call, or the first success after a failure, asks for an early check. It comes after a second at the
-        // earliest, so that a flapping backend is not checked all the time.
-        clock.sleep(BACKOFF.0).await;
+
+        // A failed call, or the first successful call after a failure, requests an early check.
+        // Always wait for the minimum delay first, so that a flapping backend is not checked
+        // constantly.
+        clock.sleep(MIN_BACKOFF).await;
         tokio::select! {
             () = clock.sleep(pause(failures)) => {}
             () = service.check_now.notified() => {}
@@ -110,23 +136,28 @@ async fn look_after(engine: &Engine, service: &PolicyBackend) {
     }
 }
 
-/// Checks the backend, and returns whether it is ready.
+/// Runs a health check, applies the result, and returns whether the backend is healthy.
 async fn check(engine: &Engine, service: &PolicyBackend) -> bool {
     let clock = engine.clock();
     let health = look(clock, service).await;
     let is_well = health.is_ready() == Some(true);
+
     let could_be_asked = service.health.borrow().can_be_asked();
     if update(service, health) {
         engine.mark_stale();
     }
+
+    // Retention depends on hints, so reconfigure the slots when hints start or stop working.
     if could_be_asked != service.health.borrow().can_be_asked() {
         let mut state = engine.state();
         state.renew_terms(service);
         state.settle(clock.now());
     }
+
     is_well
 }
 
+/// Calls the backend's health check with a timeout, and records the call in the metrics.
 async fn look(clock: &Clock, service: &PolicyBackend) -> Health {
     let start = clock.now();
     let result = tokio::select! {
@@ -134,37 +165,45 @@ async fn look(clock: &Clock, service: &PolicyBackend) -> Health {
         result = service.backend.backend.check() => result,
         () = clock.sleep(TIMEOUT) => Err(BackendError::timeout()),
     };
+
     let took = clock.now().saturating_since(start);
     let error = result.as_ref().err().map(BackendError::category);
     service.metrics.called(Operation::Check, took, error);
+
     Health::of(result)
 }
 
-/// The time until the next check, less the second that always passes. It has full jitter, so that the sidecars of a
-/// cluster do not return to a server together.
+/// Returns the delay until the next health check, minus the [`MIN_BACKOFF`] that the caller always
+/// waits. The backoff uses full jitter, so that the sidecars of a cluster do not all reconnect to a
+/// server at once.
 fn pause(failures: u32) -> Duration {
     if failures == 0 {
-        return INTERVAL.saturating_sub(BACKOFF.0);
+        return INTERVAL.saturating_sub(MIN_BACKOFF);
     }
-    let doubled = BACKOFF
-        .0
-        .saturating_mul(2_u32.saturating_pow(failures.min(8)));
-    rand::rng().random_range(Duration::ZERO..=doubled.min(BACKOFF.1).saturating_sub(BACKOFF.0))
+
+    let doubled = MIN_BACKOFF.saturating_mul(2_u32.saturating_pow(failures.min(8)));
+    let max_delay = doubled.min(MAX_BACKOFF).saturating_sub(MIN_BACKOFF);
+    rand::rng().random_range(Duration::ZERO..=max_delay)
 }
 
-/// Sets a backend's health, and logs a change; `false` if nothing changed.
-fn update(service: &PolicyBackend, health: Health) -> bool {
-    let before = service.health.replace(health);
-    let health = service.health.borrow();
-    let (reason, is_ready) = (health.reason(), health.is_ready());
+/// Stores the health of a backend. Returns whether it has changed, in which case the change is
+/// logged.
+fn update(policy_backend: &PolicyBackend, health: Health) -> bool {
+    let before = policy_backend.health.replace(health);
+    let health = policy_backend.health.borrow();
+    let reason = health.reason();
+    let is_ready = health.is_ready();
+
     let same = before.is_ready() == is_ready
         && before.reason() == reason
         && reasons(&before).eq(reasons(&health));
     if same {
         return false;
     }
-    let settings = service.settings();
-    let (policy, backend) = (&settings.name, service.backend.profile.name);
+
+    let settings = policy_backend.settings();
+    let policy = &settings.name;
+    let backend = policy_backend.backend.profile.name;
     if is_ready == Some(true) {
         tracing::info!(%policy, backend, "the backend is ready");
     } else {
@@ -173,6 +212,7 @@ fn update(service: &PolicyBackend, health: Health) -> bool {
     for finding in health.findings().iter().filter(|finding| !finding.is_fatal) {
         tracing::warn!(%policy, backend, reason = finding.reason, "{}", finding.message);
     }
+
     true
 }
 

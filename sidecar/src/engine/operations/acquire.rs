@@ -1,4 +1,5 @@
-//! Acquires: from the request to the slot, and to the refusal or the caller's leaving. [`super::grant`] has the rest.
+//! Validates and queues acquires, and handles their refusal or cancellation. [`super::grant`]
+//! handles the acquires that succeed.
 
 use std::{rc::Rc, task::Waker};
 
@@ -19,13 +20,16 @@ use crate::engine::{
 };
 
 impl Engine {
-    /// Requests a lease over one key or several, all or none. Validates the request and queues it. If no server has to
-    /// be asked, the first poll of [`WaiterHandle`] returns the answer.
+    /// Validates and queues a request for a lease over one or more keys. Either all keys are
+    /// granted or none. If the request needs no round trip to a server, the first poll of the
+    /// [`WaiterHandle`] returns the result.
     ///
     /// # Errors
-    /// All errors that need no waiting: [`EngineError::Invalid`], [`EngineError::KeyNotAllowed`],
-    /// [`EngineError::Limit`], [`EngineError::PolicyRefused`], [`EngineError::PolicyDraining`],
-    /// [`EngineError::Draining`], and [`EngineError::UnknownPolicy`] if the policy was removed since it was found.
+    /// Returns the errors that can be detected without waiting: [`EngineError::Invalid`],
+    /// [`EngineError::KeyNotAllowed`], [`EngineError::LimitReached`],
+    /// [`EngineError::PolicyRefused`], [`EngineError::PolicyDraining`] and
+    /// [`EngineError::Draining`]. Returns [`EngineError::UnknownPolicy`] if the policy was removed
+    /// after it was looked up.
     pub fn begin(
         &self,
         policy: &Rc<Policy>,
@@ -33,6 +37,7 @@ impl Engine {
         options: AcquireOptions,
     ) -> Result<WaiterHandle, EngineError> {
         let service = self.state().serving(policy)?;
+
         let begun = options
             .times(&service)
             .and_then(|times| match (keys.into(), options.keep) {
@@ -42,7 +47,7 @@ impl Engine {
         begun.inspect_err(|error| service.metrics.refused(error.category()))
     }
 
-    /// Queues an acquire whose options were checked.
+    /// Queues an acquire whose options have already been validated.
     pub(crate) fn enter(
         &self,
         service: &Rc<PolicyBackend>,
@@ -50,18 +55,23 @@ impl Engine {
         options: AcquireOptions,
         times: Times,
     ) -> Result<WaiterHandle, EngineError> {
-        let (now, service) = (self.clock().now(), Rc::clone(service));
+        let now = self.clock().now();
+        let service = Rc::clone(service);
         let id = self.state().begin(now, service, keys, options, times)?;
+
         Ok(WaiterHandle::new(
             self.clone(),
             Stage::Queued(id, times.min_hold),
         ))
     }
 
-    /// [`Engine::begin`], awaited. Cancel safe: dropping it gives up the place, or releases a grant that raced.
+    /// Calls [`Engine::begin_acquire`] and waits for the result.
+    ///
+    /// This method is cancel safe. Dropping the future removes the waiter from the queue, and
+    /// releases a grant that raced with the drop.
     ///
     /// # Errors
-    /// Those of [`Engine::begin`] and of [`WaiterHandle`].
+    /// Returns the errors of [`Engine::begin_acquire`] and of [`WaiterHandle`].
     pub async fn acquire(
         &self,
         policy: &Rc<Policy>,
@@ -73,8 +83,8 @@ impl Engine {
 }
 
 impl EngineState {
-    /// Begins an acquire. Afterwards [`crate::engine::state::waiters::Waiters::take_outcome`] has the answer, if no server had
-    /// to be asked.
+    /// Checks the keys and limits, creates a waiter, and sends it to the slot of its first key. If
+    /// no round trip to a server is needed, the waiter already has its result when this returns.
     fn begin(
         &mut self,
         now: Instant,
@@ -89,6 +99,7 @@ impl EngineState {
             settings.admit(key)?;
         }
         self.check_limits(&service)?;
+
         let at = self.slots.place(&service, key, &mut self.timers)?;
         let several = (!rest.is_empty()).then(|| {
             Box::new(Several {
@@ -96,6 +107,7 @@ impl EngineState {
                 rest,
             })
         });
+
         let queued_as = self.waiters.next_waiter();
         let id = self.waiters.insert(Waiter {
             service,
@@ -113,6 +125,7 @@ impl EngineState {
             several,
             progress: Progress::Waiting(Waker::noop().clone()),
         });
+
         self.ask_slot(id);
         self.settle(now);
         Ok(id)
@@ -120,32 +133,35 @@ impl EngineState {
 
     fn check_limits(&self, service: &PolicyBackend) -> Result<(), EngineError> {
         let max_waiters = service.settings.borrow().max_waiters as usize;
-        let (waiters, leases) = (self.waiters.len(), self.leases.len());
+
         for (limit, used, max) in [
             (Limit::MaxWaiters, service.waiters.get(), max_waiters),
-            (Limit::Waiters, waiters, self.limits.waiters),
-            (Limit::Leases, leases, self.limits.leases),
+            (Limit::Waiters, self.waiters.len(), self.limits.waiters),
+            (Limit::Leases, self.leases.len(), self.limits.leases),
         ] {
             if used >= max {
                 return Err(EngineError::at_limit(limit, max));
             }
         }
+
         Ok(())
     }
 
-    /// Gives a waiter to the slot that it is at.
+    /// Queues the acquire event for the slot of the waiter's current key.
     pub(crate) fn ask_slot(&mut self, id: WaiterId) {
         if let Some(waiter) = self.waiters.get_mut(id) {
             let slot = waiter.at;
             waiter.queued = self.slots.enter(slot);
+
             let entry = self.slots.get(slot);
-            let may_retain = entry.is_some_and(|at| at.service.retention.borrow_mut().admits());
+            let may_retain =
+                entry.is_some_and(|entry| entry.service.retention.borrow_mut().admits());
             self.slots
                 .push(slot, SlotEvent::Acquire(waiter.for_slot(may_retain)));
         }
     }
 
-    /// A slot refused a waiter.
+    /// Fails a waiter that its slot has refused.
     pub(crate) fn refused(&mut self, slot: SlotId, queued_as: WaiterId, refusal: AcquireRefusal) {
         let id = self.waiters.answered(queued_as);
         let queued = self
@@ -155,6 +171,7 @@ impl EngineState {
         let (Some(queued), Some(entry)) = (queued, self.slots.get(slot)) else {
             return;
         };
+
         let error = match refusal {
             AcquireRefusal::Held {
                 holder,
@@ -169,17 +186,19 @@ impl EngineState {
             AcquireRefusal::Backend(error) => entry.service.failure(error),
             AcquireRefusal::Draining(_) => self.draining(&entry.service),
         };
+
         self.slots.leave(slot, queued);
         self.fail(id, error);
     }
 
-    /// Ends a waiter with an error.
+    /// Fails a waiter with `error`, and releases any keys that it has already acquired.
     pub(crate) fn fail(&mut self, id: WaiterId, error: EngineError) {
         self.stop_waiting(id);
         self.give_back_taken(id);
         self.waiters.finish(id, Err(error));
     }
 
+    /// Removes a waiter from the queue of its slot, if it is queued.
     fn stop_waiting(&mut self, id: WaiterId) {
         if let Some((slot, queued_as, queued)) = self.waiters.stop_waiting(id) {
             self.slots.push(slot, SlotEvent::Cancel(queued_as));
@@ -187,7 +206,8 @@ impl EngineState {
         }
     }
 
-    /// Gives up the place of a caller that left, or the lease that it has not taken.
+    /// Cleans up after a caller that has left. Removes its waiter from the queue, or releases the
+    /// lease if one was granted but not yet taken.
     pub(crate) fn cancel(&mut self, now: Instant, id: WaiterId) {
         if let Some(outcome) = self.waiters.take_outcome(id) {
             if let Ok(granted) = outcome {
@@ -200,22 +220,26 @@ impl EngineState {
                 waiter.service.metrics.refused("cancelled");
             }
         }
+
         self.settle(now);
     }
 
-    /// How many waiters are ahead; nothing for a try, which does not queue.
+    /// Returns the number of waiters ahead of this one, or `None` for a try-lock, which does not
+    /// queue.
     pub(crate) fn ahead(&self, id: WaiterId) -> Option<u32> {
         let waiter = self.waiters.get(id)?;
         if waiter.wait_until <= waiter.started {
             return None;
         }
+
         let entry = self.slots.get(waiter.at)?;
         entry.slot.ahead(waiter.queued_as)
     }
 
-    /// Ends every waiter of a service, or all, with an error.
+    /// Fails all waiters with `error`. If `only` is set, fails just the waiters of that backend.
     pub(crate) fn fail_all(&mut self, of: Option<&Rc<PolicyBackend>>, error: &EngineError) {
-        // The newest first, so that no waiter is served because an older one left the queue.
+        // Fail the newest first. Otherwise, removing an older waiter could let a newer one be
+        // granted.
         for id in self.waiters.waiting(of) {
             self.fail(id, error.clone());
         }

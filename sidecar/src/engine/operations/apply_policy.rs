@@ -1,4 +1,4 @@
-//! Policies that are added, changed and removed.
+//! Adds, updates and removes policies.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -24,31 +24,36 @@ use crate::{
     metrics::Metrics,
 };
 
-/// How long the leases on an old backend may live on: long enough for work that is under way, short enough that whoever
-/// changed the policy sees the change happen.
+/// How long leases on the old backend may stay active after a policy switches backends. This is
+/// long enough for work in progress to finish, and short enough that whoever changed the policy
+/// sees the change take effect.
 pub const SWITCH_TIMEOUT: Duration = Duration::from_mins(1);
 
 /// The result of applying a policy.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Applied {
-    /// Its terms are served.
+    /// The new settings are in effect.
     Serving,
-    /// Its backend changed: the engine waits for the leases on the old one, at most [`SWITCH_TIMEOUT`].
+    /// The backend has changed. The engine waits up to [`SWITCH_TIMEOUT`] for the leases on the old
+    /// one to end.
     Switching,
-    /// Its backend cannot be opened, and there is no earlier one: every call fails with this error.
+    /// The backend cannot be opened and there is no previous one, so every operation on the policy
+    /// fails with this error.
     Refused(OpenError),
-    /// Its backend cannot be opened: the policy is served as it was before.
+    /// The new backend cannot be opened, so the previous version of the policy stays in effect.
     Kept(OpenError),
 }
 
 impl Engine {
-    /// Makes `all` the policies that are served. New ones are opened, changed ones take effect for every later grant,
-    /// and all others are drained. The results are in the order of the names.
+    /// Replaces the set of served policies, and returns the result for each one. New policies are
+    /// opened, changes apply to all later grants, and policies that are missing from the list are
+    /// drained.
     pub fn apply(&self, all: Vec<PolicySettings>) -> BTreeMap<PolicyName, Applied> {
         let now = self.clock().now();
         let names: BTreeSet<PolicyName> =
             all.iter().map(|settings| settings.name.clone()).collect();
         let mut state = self.state();
+
         let gone: Vec<Rc<Policy>> = state
             .policies
             .values()
@@ -59,6 +64,7 @@ impl Engine {
             state.remove_policy(&policy);
             self.inner.metrics.forget_generation(policy.name().as_str());
         }
+
         let mut applied = BTreeMap::new();
         for settings in all {
             let name = settings.name.clone();
@@ -69,15 +75,17 @@ impl Engine {
             }
             applied.insert(name, outcome);
         }
+
         state.settle(now);
         state.close_emptied(&self.inner.metrics);
         self.mark_stale();
         self.report(&state);
+
         applied
     }
 
-    /// Whether there is a policy of this name, or a removed one that still has a lease, a hold, or a call that is under
-    /// way.
+    /// Returns whether the engine has a policy with this name. A removed policy still counts while
+    /// it has a lease, a hold or a call in flight.
     pub fn knows(&self, name: &PolicyName) -> bool {
         self.state().policies.contains_key(name)
     }
@@ -93,29 +101,30 @@ impl EngineState {
     ) -> Applied {
         let settings = Rc::new(settings);
         let policy = self.policies.get(&settings.name).map(Rc::clone);
+
         match policy.as_ref().and_then(|policy| policy.service()) {
             None => {
                 let (phase, applied) = match open(opener, &settings.backend) {
-                    Ok(backend) => {
-                        let service = self.open_service(backend, metrics, &settings);
-                        (Phase::Serving(service), Applied::Serving)
+                    Ok(opened) => {
+                        let backend = self.open_service(opened, metrics, &settings);
+                        (Phase::Serving(backend), Applied::Serving)
                     }
                     Err(error) => (Phase::Refused(error.clone()), Applied::Refused(error)),
                 };
                 self.set_policy(settings, phase);
                 applied
             }
-            Some(service) if service.backend.config.serves(&settings.backend) => {
-                self.new_terms(&service, &settings);
-                service.is_retiring.set(false);
-                self.set_policy(settings, Phase::Serving(service));
+            Some(backend) if backend.backend.config.serves(&settings.backend) => {
+                self.new_terms(&backend, &settings);
+                backend.is_retiring.set(false);
+                self.set_policy(settings, Phase::Serving(backend));
                 Applied::Serving
             }
-            Some(service) => self.switch(now, opener, &service, settings),
+            Some(backend) => self.switch(now, opener, &backend, settings),
         }
     }
 
-    /// Puts a policy into its new phase. The handles that callers have of it stay valid.
+    /// Inserts a policy or updates it in place, so that existing references to it stay valid.
     fn set_policy(&mut self, settings: Rc<PolicySettings>, phase: Phase) {
         if let Some(policy) = self.policies.get(&settings.name) {
             *policy.state().borrow_mut() = PolicyState { settings, phase };
@@ -126,7 +135,7 @@ impl EngineState {
         }
     }
 
-    /// Changes the backend of a policy.
+    /// Starts switching a policy to a new backend, and retires the old one.
     fn switch(
         &mut self,
         now: Instant,
@@ -138,12 +147,15 @@ impl EngineState {
             Ok(next) => next,
             Err(error) => return Applied::Kept(error),
         };
+
+        // If a switch is already in progress, keep its deadline.
         let name = settings.name.clone();
         let earlier = self
             .policies
             .get(&name)
             .and_then(|policy| policy.switches_at());
         let until = earlier.unwrap_or_else(|| now.saturating_add(SWITCH_TIMEOUT));
+
         let phase = Phase::Switching {
             old: Rc::clone(old),
             next: Box::new(next),
@@ -153,6 +165,7 @@ impl EngineState {
         if earlier.is_none() {
             self.timers.set(until, Due::Switch(name));
         }
+
         let error = self.draining(old);
         self.retire(old, &error);
         Applied::Switching
@@ -163,6 +176,7 @@ impl EngineState {
             self.policies.remove(policy.name());
             return;
         };
+
         policy.state().borrow_mut().phase = Phase::Removed(Rc::clone(&service));
         let error = EngineError::UnknownPolicy {
             name: policy.name().to_string(),
@@ -171,17 +185,20 @@ impl EngineState {
         self.retire(&service, &error);
     }
 
-    /// Grants nothing new on this service: its waiters are answered, and its holds without leases are released.
+    /// Stops granting leases on a backend. Its waiters fail with `error`, and its holds without
+    /// leases are released.
     fn retire(&mut self, service: &Rc<PolicyBackend>, answer: &EngineError) {
         if service.is_retiring.replace(true) {
             return;
         }
+
         self.fail_all(Some(service), answer);
         self.drain_unused(Some(service), LossReason::PolicyRemoved);
         self.slots.note_emptied(service);
     }
 
-    /// Drains the slots without leases, of a service or all.
+    /// Drains all slots that have no leases. If `only` is set, drains just the slots of that
+    /// backend.
     pub(crate) fn drain_unused(&mut self, of: Option<&Rc<PolicyBackend>>, reason: LossReason) {
         for id in self.slots.ids() {
             let is_unused = self.slots.get(id).is_some_and(|entry| {
@@ -193,27 +210,32 @@ impl EngineState {
         }
     }
 
-    fn new_terms(&mut self, service: &PolicyBackend, settings: &Rc<PolicySettings>) {
-        let old = service.settings.replace(Rc::clone(settings));
-        // A changed policy is checked at once, also by an idle sidecar.
-        service.note_use();
+    /// Applies new settings to a backend that stays open.
+    fn new_terms(&mut self, backend: &PolicyBackend, settings: &Rc<PolicySettings>) {
+        let old = backend.settings.replace(Rc::clone(settings));
+        // Count the change as a use, so that even an idle sidecar checks the changed policy
+        // immediately.
+        backend.note_use();
+
         if (old.ttl, old.max_ttl) != (settings.ttl, settings.max_ttl) {
-            let backend = &service.backend.backend;
-            backend.set_ttls(settings.ttl, settings.max_ttl);
+            backend
+                .backend
+                .backend
+                .set_ttls(settings.ttl, settings.max_ttl);
         }
         if old.terms != settings.terms {
-            self.renew_terms(service);
+            self.renew_terms(backend);
         }
     }
 
-    /// Gives the current terms of a service to its slots.
+    /// Sends the current slot configuration to all slots of a backend.
     pub(crate) fn renew_terms(&mut self, service: &PolicyBackend) {
         let terms = service.terms();
         self.slots
             .push_all(service, || SlotEvent::Reconfigure(Arc::clone(&terms)));
     }
 
-    /// Ends the leases on an old backend whose grace has passed.
+    /// Revokes the leases that remain on the old backend of a policy after [`SWITCH_TIMEOUT`].
     pub(crate) fn end_switch(&mut self, now: Instant, name: &PolicyName) {
         let Some(policy) = self.policies.get(name).map(Rc::clone) else {
             return;
@@ -221,18 +243,21 @@ impl EngineState {
         let Phase::Switching { old, until, .. } = &policy.state().borrow().phase else {
             return;
         };
-        // An earlier timer belongs to a change that was taken back.
+
+        // A timer that fires before the deadline is left over from a switch that was reverted.
         if now >= *until {
             self.slots
                 .push_all(old, || SlotEvent::Drain(LossReason::PolicyRemoved));
         }
     }
 
-    /// Closes the services that have lost their last slot, and opens the next backend of a policy that changes it.
-    /// `true` if there were any.
+    /// Closes the retiring backends that have no slots left. A policy that is switching then starts
+    /// its next backend, and a removed policy is dropped. Returns whether any backend was queued
+    /// for closing.
     pub(crate) fn close_emptied(&mut self, metrics: &Metrics) -> bool {
         let emptied = self.slots.take_emptied();
         let has_emptied = !emptied.is_empty();
+
         for name in emptied {
             let Some(policy) = self.policies.get(&name).map(Rc::clone) else {
                 continue;
@@ -243,6 +268,7 @@ impl EngineState {
             if !service.is_retiring.get() || !service.slots.borrow().is_empty() {
                 continue;
             }
+
             service.close();
             let next = match &policy.state().borrow().phase {
                 Phase::Switching { next, until, .. } => Some((Opened::clone(next), *until)),
@@ -252,14 +278,18 @@ impl EngineState {
                 self.policies.remove(&name);
                 continue;
             };
+
             self.timers.cancel(until, Due::Switch(name));
             let settings = policy.settings();
             let service = self.open_service(next, metrics, &settings);
             policy.state().borrow_mut().phase = Phase::Serving(service);
         }
+
         has_emptied
     }
 
+    /// Creates the state for an opened backend, and queues it for the driver to start its
+    /// supervisor.
     fn open_service(
         &mut self,
         opened: Opened,
@@ -274,12 +304,14 @@ impl EngineState {
             metrics,
             Rc::clone(settings),
         ));
+
         self.opened.push(Rc::clone(&service));
         self.bell.engine.wake();
         service
     }
 
-    /// The names that callers can use, sorted, at most [`crate::engine::MAX_LISTED`].
+    /// Returns the sorted names of the policies that callers can use, up to
+    /// [`crate::engine::MAX_LISTED`].
     pub(crate) fn known_policies(&self) -> Vec<PolicyName> {
         self.policies
             .values()

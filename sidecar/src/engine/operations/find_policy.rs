@@ -1,4 +1,4 @@
-//! Policies by the name in a request.
+//! Looks up the policy that a request names.
 
 use std::rc::Rc;
 
@@ -7,12 +7,13 @@ use pawl_lock::PolicyName;
 use crate::engine::{Engine, EngineError, Policy};
 
 impl Engine {
-    /// Finds a policy by its name, or the only one by `-`. A policy whose backend is refused is found too; calls on it then
-    /// fail with [`EngineError::PolicyRefused`].
+    /// Finds a policy by name. The name `-` selects the only policy. A policy whose backend could
+    /// not be opened is found too, but operations on it fail with [`EngineError::PolicyRefused`].
     ///
     /// # Errors
-    /// [`EngineError::UnknownPolicy`], [`EngineError::AmbiguousPolicy`], and [`EngineError::PolicyRefused`] for a
-    /// policy whose file is refused. The caller may retry then, because a corrected file is served at once.
+    /// Returns [`EngineError::UnknownPolicy`] or [`EngineError::AmbiguousPolicy`] if the name
+    /// selects no policy. Returns [`EngineError::PolicyRefused`] if the policy's file was refused.
+    /// The caller may retry in that case, because a corrected file takes effect immediately.
     pub fn policy(&self, name: &str) -> Result<Rc<Policy>, EngineError> {
         let state = self.state();
         let mut all = state.policies.values().filter(|policy| policy.is_known());
@@ -23,7 +24,10 @@ impl Engine {
         if let Some(policy) = found {
             return Ok(Rc::clone(policy));
         }
-        let (reporter, known) = (self.inner.reporter.borrow(), state.known_policies());
+
+        // If the policy is missing because its file was refused, report that instead.
+        let reporter = self.inner.reporter.borrow();
+        let known = state.known_policies();
         Err(if name == "-" {
             let meant = reporter.only_refused().filter(|_| known.is_empty());
             let refusal = meant.and_then(|name| reporter.refusal(name));

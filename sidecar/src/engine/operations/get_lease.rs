@@ -1,4 +1,5 @@
-//! Calls that show a lease to its owner. Each is a sign of the owner's life.
+//! Reports the state of a lease to its owner. Each of these operations counts as owner activity for
+//! the idle limit.
 
 use pawl_kit::clock::Clock;
 use pawl_lock::{Instant, LeaseRef, LossReason, slot::SlotEvent};
@@ -9,34 +10,36 @@ use crate::engine::{
 };
 
 impl Engine {
-    /// A lease as it is now. Counts as a sign of its owner's life.
+    /// Returns the current state of a lease. This counts as owner activity.
     ///
     /// # Errors
-    /// [`EngineError::UnknownLease`], [`EngineError::Lost`], [`EngineError::Released`].
+    /// Returns [`EngineError::UnknownLease`], [`EngineError::Lost`] or [`EngineError::Released`] if
+    /// the lease is not active.
     pub fn lease(&self, id: &LeaseId) -> Result<LeaseInfo, EngineError> {
         let now = self.clock().now();
         self.state().touch(now, id)
     }
 
-    /// Subscribes to the changes of a lease. For the state before the first change, call [`Engine::lease`] in the same
-    /// step.
+    /// Subscribes to the events of a lease. To get the state that precedes the first event, call
+    /// [`Engine::get_lease`] without awaiting in between.
     ///
     /// # Errors
-    /// [`EngineError::UnknownLease`], [`EngineError::Lost`], [`EngineError::Released`].
+    /// Returns the same errors as [`Engine::get_lease`].
     pub fn subscribe(&self, id: &LeaseId) -> Result<LeaseEvents, EngineError> {
         let now = self.clock().now();
         let mut state = self.state();
         state.for_keys(id, SlotEvent::Touch)?;
         state.settle(now);
+
         let changes = state.leases.get_mut(id)?.changes.get_or_insert_default();
         Ok(LeaseEvents(changes.subscribe()))
     }
 
-    /// Notes that a stream which stands for the lease's owner is open. The idle limit does not apply until the guard is
-    /// dropped. Several streams may be open.
+    /// Records that the owner of a lease has opened a stream, which suspends the idle limit until
+    /// the guard is dropped. A lease may have several streams at once.
     ///
     /// # Errors
-    /// [`EngineError::UnknownLease`], [`EngineError::Lost`], [`EngineError::Released`].
+    /// Returns the same errors as [`Engine::get_lease`].
     pub fn attach(&self, id: &LeaseId) -> Result<AttachGuard, EngineError> {
         let now = self.clock().now();
         self.state().attach(now, id, true)?;
@@ -45,7 +48,8 @@ impl Engine {
 }
 
 impl Lease {
-    /// The answer that its owner gets, which is a promise (law 13). Nothing if one of its keys is lost.
+    /// Builds the snapshot for the owner, and records its deadline as the reported expiry
+    /// (invariant: Reported expiries are binding). Returns `None` if any key is lost.
     pub(crate) fn promise(
         &self,
         now: Instant,
@@ -55,6 +59,7 @@ impl Lease {
     ) -> Option<LeaseInfo> {
         let belief = slots.belief(now, &self.keys)?;
         slots.promise(&self.keys, belief.deadline);
+
         Some(LeaseInfo {
             lease_id,
             policy: self.service.settings.borrow().name.clone(),
@@ -73,14 +78,14 @@ impl Lease {
 }
 
 impl EngineState {
-    /// A lease as it is at `now`.
+    /// Records owner activity on a lease, and returns its state at `now`.
     pub(crate) fn touch(&mut self, now: Instant, id: &LeaseId) -> Result<LeaseInfo, EngineError> {
         self.for_keys(id, SlotEvent::Touch)?;
         self.settle(now);
         self.info(now, id)
     }
 
-    /// Lists an event for each key of a lease.
+    /// Queues an event for the slot of each key of a lease.
     pub(crate) fn for_keys(
         &mut self,
         id: &LeaseId,
@@ -93,7 +98,8 @@ impl EngineState {
         Ok(())
     }
 
-    /// A lease whose events were settled at `now`.
+    /// Returns the state of a lease. The caller must have called [`Self::settle`] with the same
+    /// `now`.
     pub(crate) fn info(&mut self, now: Instant, id: &LeaseId) -> Result<LeaseInfo, EngineError> {
         let reason = LossReason::Expired;
         let info = self
@@ -103,7 +109,7 @@ impl EngineState {
         info.ok_or(EngineError::Lost { reason })
     }
 
-    /// Publishes a lease's state to its subscriptions.
+    /// Sends the current state of a lease to its subscribers.
     pub(crate) fn publish(&mut self, now: Instant, id: LeaseId) {
         let Ok(lease) = self.leases.get(&id) else {
             return;
@@ -114,10 +120,12 @@ impl EngineState {
         let Some(belief) = self.slots.belief(now, &lease.keys) else {
             return;
         };
+
         let deadline = belief.deadline;
         if lease.attached > 0 {
             self.slots.promise(&lease.keys, deadline);
         }
+
         changes.send_replace(Some(if belief.is_uncertain {
             LeaseEvent::Uncertain { deadline }
         } else {
@@ -125,7 +133,8 @@ impl EngineState {
         }));
     }
 
-    /// Counts a stream that stands for the owner in or out.
+    /// Records that a stream of the lease's owner was opened or closed. The slots are notified only
+    /// when the first stream opens or the last one closes.
     pub(crate) fn attach(
         &mut self,
         now: Instant,
@@ -139,11 +148,13 @@ impl EngineState {
         } else {
             before.saturating_sub(1)
         };
+
         let is_attached = lease.attached > 0;
         if (before > 0) != is_attached {
             self.for_keys(id, |lease| SlotEvent::Attach { lease, is_attached })?;
             self.settle(now);
         }
+
         self.leases.get(id).map(|_| ())
     }
 }

@@ -1,4 +1,4 @@
-//! Grants: from a slot's grant to the lease that its caller is answered with.
+//! Turns the grant of a slot into a lease, and delivers it to the caller.
 
 use std::{rc::Rc, time::Duration};
 
@@ -14,11 +14,12 @@ use crate::engine::{
     },
 };
 
-/// The retry time of a caller whose lease was lost before the answer.
+/// The retry delay suggested to a caller whose lease was lost before it could be delivered.
 const RETRY: Duration = Duration::from_millis(500);
 
 impl EngineState {
-    /// A slot granted its key to a waiter.
+    /// Handles a slot's grant to a waiter. Creates the lease if the waiter now has all of its keys,
+    /// and otherwise requests the next key.
     pub(crate) fn granted(
         &mut self,
         now: Instant,
@@ -27,19 +28,24 @@ impl EngineState {
         grant: &LeaseGrant,
     ) {
         let id = self.waiters.answered(queued_as);
-        let (lease, token) = (grant.lease, grant.token);
+        let lease = grant.lease;
+        let token = grant.token;
+
         let waiter = self.waiters.get_mut(id);
         let waiting = waiter.and_then(|waiter| {
             let queued = waiter.queued.take()?;
             Some((waiter, queued))
         });
         let Some((waiter, queued)) = waiting else {
-            // Law 5: the caller left, or was refused, while the grant was on its way.
+            // The caller left or was refused while the grant was in flight (invariant:
+            // Cancellation).
             self.slots.release_first(slot, lease);
             return;
         };
+
         let newest = &waiter.service.newest;
         newest.set(newest.get().max(token));
+
         let Some(key) = self.slots.get(slot).map(|entry| entry.key.clone()) else {
             return;
         };
@@ -49,17 +55,20 @@ impl EngineState {
             key,
             token,
         };
+
         let Some(several) = &mut waiter.several else {
-            // The lease is counted in before the waiter is counted out, so that the slot is in use all the time.
+            // Add the lease before removing the waiter, so that the slot never appears unused.
             self.complete(now, id, LeasedKeys::One(leased));
             self.slots.leave(slot, queued);
             return;
         };
+
         several.taken.push(leased);
         let next = several.rest.pop();
         let is_first = several.taken.len() == 1;
         self.slots.hold(slot, lease, Holding::Taken(id));
         self.slots.leave(slot, queued);
+
         match next {
             Some(key) => {
                 if is_first {
@@ -71,11 +80,13 @@ impl EngineState {
         }
     }
 
-    /// Makes the lease of a waiter that has all of its keys, and answers it.
+    /// Creates the lease for a waiter that has all of its keys, and wakes the caller with the
+    /// result.
     pub(crate) fn complete(&mut self, now: Instant, id: WaiterId, keys: LeasedKeys) {
         let Some(waiter) = self.waiters.get(id) else {
             return;
         };
+
         let lease = Lease {
             service: Rc::clone(&waiter.service),
             owner: waiter.owner.clone(),
@@ -87,39 +98,47 @@ impl EngineState {
             keys,
             connections: Vec::new(),
             is_known: false,
-            // The acquiring stream is one; streams of events that open and close count beside it.
+            // The acquiring stream counts as one. Event streams that open and close later are
+            // counted on top of it.
             attached: u32::from(waiter.attached),
             is_bound: false,
             renewals: None,
             changes: None,
             mark: None,
         };
+
         let waited = now.saturating_since(waiter.started);
         let outcome = self.add_lease(now, lease, waited);
         self.waiters.finish(id, outcome);
     }
 
-    /// Enters a lease, and makes its grant. An error if one of its keys is lost already, because a dead lease is never
-    /// granted.
+    /// Registers a new lease and returns its snapshot. If a key is already lost, releases all keys
+    /// and fails, because an invalid lease must never be granted.
     fn add_lease(&mut self, now: Instant, lease: Lease, waited: Duration) -> Outcome {
-        let (id, keys) = (LeaseId::random(), lease.keys.as_slice());
+        let id = LeaseId::random();
+        let keys = lease.keys.as_slice();
         for leased in keys {
             self.slots
                 .hold(leased.slot, leased.lease, Holding::Lease(id));
         }
+
         let Some(granted) = lease.promise(now, id, &mut self.slots, &self.clock) else {
             for leased in keys {
                 self.slots.release(leased.slot, leased.lease);
             }
             return Err(lost(&keys[0].key, LossReason::Expired));
         };
+
         lease.service.metrics.granted(waited);
         self.leases.insert(id, lease);
         Ok(granted)
     }
 
-    /// A grant as it is when its caller takes it, which may be late. An error if its lease has ended by then. Its `minHold`
-    /// applies from here on, so that a grant which nobody takes does not close the key.
+    /// Revalidates a grant when its caller takes it, which may be long after it was issued. Fails
+    /// if the lease has ended in the meantime.
+    ///
+    /// `min_hold` is applied only at this point, so that a grant that nobody takes does not keep
+    /// the key closed.
     pub(crate) fn hand_over(
         &mut self,
         now: Instant,
@@ -131,6 +150,7 @@ impl EngineState {
         } else if !granted.deadline.has_passed(now) && self.leases.contains(&granted.lease_id) {
             return Ok(granted);
         }
+
         let key = &granted.grants[0].key;
         self.touch(now, &granted.lease_id)
             .map_err(|error| match error {
@@ -139,9 +159,12 @@ impl EngineState {
             })
     }
 
-    /// [`Slot::seal`](pawl_lock::slot::Slot::seal) for each key of a lease. Returns the hold of the last one.
+    /// Calls [`Slot::seal`](pawl_lock::slot::Slot::seal) for each key of a lease, and returns the
+    /// hold id of the last key.
     pub(crate) fn seal(&mut self, id: &LeaseId, min_hold: Duration) -> Option<HoldId> {
-        let (keys, mut hold) = (&self.leases.get(id).ok()?.keys, None);
+        let keys = &self.leases.get(id).ok()?.keys;
+
+        let mut hold = None;
         self.slots
             .change(keys, |slot, lease| hold = slot.seal(lease, min_hold));
         hold

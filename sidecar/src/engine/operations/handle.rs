@@ -1,4 +1,4 @@
-//! An acquire that is not answered yet, and the guard of an open stream.
+//! The handle of a pending acquire, and the guard of an open stream.
 
 use std::{
     cell::Cell,
@@ -15,27 +15,39 @@ use pawl_lock::slot::WaiterId;
 
 use crate::engine::{Engine, LeaseId, state::waiters::Outcome};
 
-/// An acquire that was begun. Await it for the answer. Drop it to give up the place: a grant that raced is released at
-/// once. It is `Unpin` and has no task and no timer of its own.
+/// A future that resolves to the result of a pending acquire.
+///
+/// Dropping the handle cancels the acquire, and immediately releases a grant that raced with the
+/// drop. The handle is `Unpin`, and has no task or timer of its own.
 ///
 /// # Errors
-/// [`Held`](crate::engine::EngineError::Held), [`Done`](crate::engine::EngineError::Done), [`Backend`](crate::engine::EngineError::Backend),
-/// [`LostWhileAcquiring`](crate::engine::EngineError::LostWhileAcquiring), [`Limit`](crate::engine::EngineError::Limit),
-/// [`PolicyDraining`](crate::engine::EngineError::PolicyDraining), [`Draining`](crate::engine::EngineError::Draining).
+/// The future can resolve to [`Held`], [`Done`], [`Backend`], [`LostWhileAcquiring`],
+/// [`LimitReached`], [`PolicyDraining`] or [`Draining`].
 ///
 /// # Panics
-/// When polled again after it was ready.
-#[must_use = "dropping it gives up the place"]
+/// Panics if it is polled again after it has completed.
+///
+/// [`Held`]: crate::engine::EngineError::Held
+/// [`Done`]: crate::engine::EngineError::Done
+/// [`Backend`]: crate::engine::EngineError::Backend
+/// [`LostWhileAcquiring`]: crate::engine::EngineError::LostWhileAcquiring
+/// [`LimitReached`]: crate::engine::EngineError::LimitReached
+/// [`PolicyDraining`]: crate::engine::EngineError::PolicyDraining
+/// [`Draining`]: crate::engine::EngineError::Draining
+#[must_use = "dropping the handle cancels the acquire"]
 pub struct WaiterHandle {
     engine: Engine,
     stage: Stage,
 }
 
+/// What a [`WaiterHandle`] is waiting for.
 pub(crate) enum Stage {
-    /// A waiter, and the `minHold` of its lease.
+    /// An ordinary acquire, with its waiter and the `minHold` to apply to its lease.
     Queued(WaiterId, Duration),
-    /// The steps of [`super::once`], and their waiter when they have one.
+    /// The acquire of a [`once`](super::once) run, with the future that performs its steps and the
+    /// id of its waiter as soon as it has one.
     Once(LocalBoxFuture<'static, Outcome>, Rc<Cell<Option<WaiterId>>>),
+    /// The result has been returned.
     Answered,
 }
 
@@ -52,8 +64,10 @@ impl WaiterHandle {
         }
     }
 
-    /// How many waiters are ahead, local and (as far as known) remote. Nothing for a try, and until it is known whether
-    /// the key is free. Of several keys, the one that is waited for now counts.
+    /// Returns the number of waiters ahead of this one, including remote waiters as far as they are
+    /// known. For a multi-key acquire, this refers to the key that it is currently waiting for.
+    ///
+    /// Returns `None` for a try-lock, and while it is not yet known whether the key is free.
     pub fn ahead(&self) -> Option<u32> {
         self.engine.state().ahead(self.id()?)
     }
@@ -66,16 +80,19 @@ impl Future for WaiterHandle {
         let (id, min_hold) = match &mut self.stage {
             Stage::Queued(id, min_hold) => (*id, *min_hold),
             Stage::Once(steps, _) => return steps.as_mut().poll(cx),
-            Stage::Answered => unreachable!("a future is not polled after it was ready"),
+            Stage::Answered => unreachable!("a future must not be polled after completion"),
         };
+
         let now = self.engine.clock().now();
         let mut state = self.engine.state();
         let Some(outcome) = state.waiters.take_outcome(id) else {
             state.waiters.set_waker(id, cx.waker());
             return Poll::Pending;
         };
+
         let outcome = outcome.and_then(|granted| state.hand_over(now, granted, min_hold));
         drop(state);
+
         self.stage = Stage::Answered;
         Poll::Ready(outcome)
     }
@@ -96,9 +113,9 @@ impl fmt::Debug for WaiterHandle {
     }
 }
 
-/// Suspends the idle limit of a lease as long as it lives. See [`Engine::attach`].
+/// Suspends the idle limit of a lease until it is dropped. See [`Engine::attach_stream`].
 #[derive(Debug)]
-#[must_use = "dropping it ends the attachment"]
+#[must_use = "dropping the guard detaches the stream"]
 pub struct AttachGuard {
     engine: Engine,
     lease: LeaseId,
@@ -113,7 +130,7 @@ impl AttachGuard {
 impl Drop for AttachGuard {
     fn drop(&mut self) {
         let now = self.engine.clock().now();
-        // An error means that the lease has ended.
+        // An error only means that the lease has already ended.
         let _ = self.engine.state().attach(now, &self.lease, false);
     }
 }

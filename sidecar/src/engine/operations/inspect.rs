@@ -1,4 +1,4 @@
-//! Inspection of keys and policies, and fences.
+//! Inspects keys and policies, and checks fencing tokens.
 
 use pawl_lock::{
     BackendError, BackendToken, FencingToken, Instant, Key, backend::FenceResult,
@@ -18,31 +18,38 @@ use crate::{
     metrics::Operation,
 };
 
-/// How many milliseconds the clock of a server may be ahead of this machine's: a day, which is more than a wrong time zone.
+/// How far a server's clock may be ahead of this machine's. One day is enough to cover a
+/// misconfigured time zone.
 const MAX_AHEAD_MS: i64 = 24 * 3_600 * 1_000;
 
 impl Engine {
-    /// The holders of a key. The engine knows them if a lease of this sidecar holds the key; otherwise it asks the
-    /// backend.
+    /// Returns the holders and waiters of a key. If a lease of this sidecar holds the key, the
+    /// result comes from local state. Otherwise the backend is queried.
     ///
     /// # Errors
-    /// [`EngineError::KeyNotAllowed`], [`EngineError::Backend`], [`EngineError::PolicyRefused`],
-    /// [`EngineError::PolicyDraining`].
+    /// Returns [`EngineError::KeyNotAllowed`], [`EngineError::Backend`],
+    /// [`EngineError::PolicyRefused`] or [`EngineError::PolicyDraining`].
     pub async fn inspect(&self, policy: &Policy, key: &Key) -> Result<KeyInfo, EngineError> {
         let service = policy.serving()?;
         service.settings().admit(key)?;
+
         let now = self.clock().now();
         if let Some(info) = self.state().local(now, &service, key) {
             return Ok(info);
         }
+
         let is_retained = self.state().retains(now, &service, key);
         let call = service.backend.backend.inspect(key);
         let mut seen = self.ask(&service, Operation::Inspect, call).await?;
-        // A hold that this sidecar retains has no holder: the next caller gets the key at once.
+
+        // Report a key that this sidecar only retains as free, because the next caller would get it
+        // immediately.
         if is_retained && seen.holders.len() == 1 {
             seen.holders.clear();
         }
-        // Its sidecar may keep such a hold without a lease.
+
+        // Another sidecar may be retaining its hold without a lease, so that the key is not really
+        // in use.
         let is_confirmed = !seen.holders.iter().any(|holder| holder.may_be_idle);
         Ok(KeyInfo {
             holders: seen.holders.into_iter().map(HolderInfo::from).collect(),
@@ -52,9 +59,11 @@ impl Engine {
         })
     }
 
-    /// The leases, holds and waiters of this sidecar under a policy.
+    /// Lists the leases, holds and waiters that this sidecar has under a policy.
     pub fn overview(&self, policy: &Policy) -> PolicyView {
-        let (now, state) = (self.clock().now(), self.state());
+        let now = self.clock().now();
+        let state = self.state();
+
         let mut view = PolicyView {
             name: policy.name().clone(),
             backend: policy.backend(),
@@ -67,15 +76,19 @@ impl Engine {
         let Some(service) = policy.service() else {
             return view;
         };
+
         let mut slots = Vec::from_iter(service.slots.borrow().clone());
         slots.sort_unstable();
         view.waiter_count = service.waiters.get() as u64;
+
         for (key, slot) in slots {
             let Some(entry) = state.slots.get(slot) else {
                 continue;
             };
+
             view.key_count += 1;
             view.lease_count += u64::from(entry.tally.leases());
+
             let room = MAX_LISTED - view.leases.len();
             if room > 0 {
                 view.leases.extend(state.rows(now, slot, entry).take(room));
@@ -89,15 +102,17 @@ impl Engine {
                 });
             }
         }
+
         view
     }
 
-    /// Compares a fencing token with the highest one ever presented for the key, and remembers the higher. Dropping the
-    /// future does not cancel it: the outcome is then unknown.
+    /// Compares a fencing token with the highest token presented for the key so far, and stores the
+    /// higher of the two. If the future is dropped, the call may still take effect.
     ///
     /// # Errors
-    /// [`EngineError::KeyNotAllowed`], [`EngineError::Invalid`] for a token that was never granted,
-    /// [`EngineError::Backend`], [`EngineError::PolicyRefused`], [`EngineError::PolicyDraining`].
+    /// Returns [`EngineError::Invalid`] for a token that cannot have been granted. Can also return
+    /// [`EngineError::KeyNotAllowed`], [`EngineError::Backend`], [`EngineError::PolicyRefused`] or
+    /// [`EngineError::PolicyDraining`].
     pub async fn fence(
         &self,
         policy: &Policy,
@@ -112,15 +127,18 @@ impl Engine {
                 problem: FieldProblem::NeverGranted,
             });
         }
+
         let call = service.backend.backend.fence(key, token);
         let verdict = self.ask(&service, Operation::Fence, call).await?;
         if matches!(verdict, FenceResult::Stale { .. }) {
             service.metrics.fenced();
         }
+
         Ok(verdict)
     }
 
-    /// The largest token that another sidecar can have been granted. Backends count from the time of day in milliseconds.
+    /// Returns an upper bound for the tokens that other sidecars can have been granted. Backends
+    /// derive their tokens from the wall-clock time in milliseconds.
     fn newest_elsewhere(&self) -> FencingToken {
         let latest = self.clock().wall().unix_millis() + MAX_AHEAD_MS;
         let token = u64::try_from(latest).ok().map(BackendToken::try_new);
@@ -130,7 +148,8 @@ impl Engine {
             .unwrap_or(FencingToken::MAX)
     }
 
-    /// Awaits a call that is made without a slot, at most for the timeout of the policy's calls.
+    /// Runs a backend call that does not belong to a slot. Applies the policy's call timeout and
+    /// records the call in the metrics.
     pub(crate) async fn ask<T>(
         &self,
         service: &PolicyBackend,
@@ -138,6 +157,7 @@ impl Engine {
         call: impl Future<Output = Result<T, BackendError>>,
     ) -> Result<T, EngineError> {
         service.note_use();
+
         let start = self.clock().now();
         let timeout = service.settings().terms.call_timeout;
         let result = tokio::select! {
@@ -145,18 +165,21 @@ impl Engine {
             result = call => result,
             () = self.clock().sleep(timeout) => Err(BackendError::timeout()),
         };
+
         let took = self.clock().now().saturating_since(start);
         let error = result.as_ref().err().map(BackendError::category);
         service.metrics.called(operation, took, error);
+
         result.map_err(|error| service.failure(error.into()))
     }
 }
 
 impl EngineState {
-    /// The state of a key that a lease of this sidecar holds; nothing if none does.
+    /// Returns the state of a key from local data, or `None` if no lease of this sidecar holds it.
     fn local(&self, now: Instant, service: &PolicyBackend, key: &Key) -> Option<KeyInfo> {
         let slot = *service.slots.borrow().get(key)?;
         let entry = self.slots.get(slot)?;
+
         let rows = self.rows(now, slot, entry);
         let info = |row: LeaseRow| HolderInfo {
             owner: row.owner,
@@ -166,6 +189,7 @@ impl EngineState {
             expires_in: Some(row.expires_in),
         };
         let holders: Vec<HolderInfo> = rows.map(info).take(MAX_LISTED).collect();
+
         (!holders.is_empty()).then_some(KeyInfo {
             holders,
             waiters: entry.tally.waiters(),
@@ -174,7 +198,8 @@ impl EngineState {
         })
     }
 
-    /// Whether this sidecar retains a key: holds it at the backend without a lease.
+    /// Returns whether this sidecar retains a key, which means that it holds the key at the backend
+    /// without a lease.
     fn retains(&self, now: Instant, service: &PolicyBackend, key: &Key) -> bool {
         let slot = service.slots.borrow().get(key).copied();
         let entry = slot.and_then(|slot| self.slots.get(slot));
@@ -184,7 +209,7 @@ impl EngineState {
         })
     }
 
-    /// The applications' leases of a slot that are valid at `now`.
+    /// Returns the leases of a slot that applications hold and that are valid at `now`.
     fn rows<'a>(
         &'a self,
         now: Instant,
@@ -194,6 +219,7 @@ impl EngineState {
         let leases = entry.slot.view(now).leases.into_iter();
         leases.filter_map(move |(lease, view)| {
             use pawl_lock::lease::LeaseState;
+
             let is_uncertain = match view.state {
                 LeaseState::Held => false,
                 LeaseState::Uncertain => true,
@@ -203,6 +229,7 @@ impl EngineState {
                 return None;
             };
             let owner = self.leases.get(&id).ok()?.owner.clone();
+
             Some(LeaseRow {
                 key: entry.key.clone(),
                 owner,

@@ -1,4 +1,5 @@
-//! Leases over several keys: taken one after another in the order of their bytes, all or none.
+//! Acquires leases over multiple keys. The keys are acquired one at a time in bytewise order, and
+//! either all of them are granted or none.
 
 use std::rc::Rc;
 
@@ -19,11 +20,12 @@ use crate::engine::{
 };
 
 impl EngineState {
-    /// Goes on to the next key.
+    /// Queues a multi-key waiter for its next key, or fails it if that would exceed a limit.
     pub(crate) fn ask_next(&mut self, id: WaiterId, key: Key) {
         let Some(waiter) = self.waiters.get(id) else {
             return;
         };
+
         let service = Rc::clone(&waiter.service);
         match self.slots.place(&service, key, &mut self.timers) {
             Ok(slot) => {
@@ -34,7 +36,7 @@ impl EngineState {
         }
     }
 
-    /// Makes the lease, now that all keys are taken.
+    /// Creates the lease of a multi-key waiter that has acquired all of its keys.
     pub(crate) fn complete_several(&mut self, now: Instant, id: WaiterId) {
         let Some(waiter) = self.waiters.get_mut(id) else {
             return;
@@ -42,17 +44,19 @@ impl EngineState {
         let Some(several) = waiter.several.take() else {
             return;
         };
+
         let is_attached = waiter.attached;
         let keys = LeasedKeys::Several(several.taken.into());
         if !is_attached {
-            // Before the grant is made, because it must not promise more than the idle limit allows from here on.
+            // The keys were attached during the wait. Detach them before the grant is built,
+            // because its reported expiry must respect the idle limit that applies from now on.
             self.slots
                 .change(&keys, |slot, lease| slot.attach(now, lease, false));
         }
         self.complete(now, id, keys);
     }
 
-    /// A taken key was lost while others were waited for: the waiter fails.
+    /// Fails a multi-key waiter because it lost one of its keys while waiting for the others.
     pub(crate) fn taken_was_lost(
         &mut self,
         id: WaiterId,
@@ -60,13 +64,16 @@ impl EngineState {
         reason: LossReason,
     ) {
         self.slots.unhold(slot, lease);
+
         let waiter = self.waiters.get_mut(id);
+
         let several = waiter.and_then(|waiter| waiter.several.as_mut());
         let lost = several.and_then(|several| {
             let is_lost = |leased: &LeasedKey| leased.slot == slot && leased.lease == lease;
             let index = several.taken.iter().position(is_lost)?;
             Some(several.taken.swap_remove(index))
         });
+
         if let Some(LeasedKey { key, .. }) = lost {
             let error = EngineError::LostWhileAcquiring {
                 key,
@@ -77,7 +84,7 @@ impl EngineState {
         }
     }
 
-    /// Releases the taken keys of a waiter that ends without a lease.
+    /// Releases the keys that a failed or cancelled waiter has already acquired.
     pub(crate) fn give_back_taken(&mut self, id: WaiterId) {
         let waiter = self.waiters.get_mut(id);
         let several = waiter.and_then(|waiter| waiter.several.take());
@@ -86,14 +93,16 @@ impl EngineState {
         }
     }
 
-    /// Renews the taken keys of a waiter whose owner renews by hand. The owner cannot do so before it has the lease.
+    /// Renews the keys that a waiter with manual renewal has acquired so far. The owner cannot
+    /// renew them itself, because it does not have the lease yet.
     pub(crate) fn keep_taken(&mut self, now: Instant, id: WaiterId) {
         let waiter = self.waiters.get(id);
         let Some(several) = waiter.and_then(|waiter| waiter.several.as_ref()) else {
             return;
         };
+
         for leased in &several.taken {
-            // The answer has no receiver: a loss arrives by itself.
+            // Nobody waits for the result, because the slot reports a loss separately.
             let renew = SlotEvent::Renew {
                 lease: leased.lease,
                 id: self.leases.next_renewal(),
@@ -101,10 +110,11 @@ impl EngineState {
             };
             self.slots.push(leased.slot, renew);
         }
+
         self.keep_taken_later(now, id);
     }
 
-    /// Sets the timer of the next [`EngineState::keep_taken`].
+    /// Schedules the next [`Self::renew_acquired_keys`] if the waiter uses manual renewal.
     pub(crate) fn keep_taken_later(&mut self, now: Instant, id: WaiterId) {
         if let Some(waiter) = self.waiters.get(id)
             && waiter.renew == RenewMode::Manual

@@ -1,5 +1,5 @@
-//! Signs of an owner's life besides its calls: the connection that the grant was answered on, and the process that the
-//! lease is bound to.
+//! Tracks whether the owner of a lease is alive, based on the connections that the grant was
+//! written to and the process that the lease is bound to.
 
 use std::{
     collections::HashSet,
@@ -20,17 +20,20 @@ use pawl_lock::{
 
 use crate::engine::{Engine, EngineError, LeaseId, SlotId, state::EngineState};
 
-/// A caller's connection: open for as long as this value lives.
+/// Represents a caller's connection. The engine considers the connection open until this value is
+/// dropped.
 #[derive(Debug, Default)]
 pub struct Connected(Rc<()>);
 
 impl Engine {
-    /// Notes that the grant of a lease was written to this connection.
+    /// Records that the grant of a lease was written to `connection`.
     pub fn delivered(&self, id: &LeaseId, connection: &Connected) {
         if let Ok(lease) = self.state().leases.get_mut(id) {
             let connection = Rc::downgrade(&connection.0);
             let has_ended = |known: &Weak<()>| known.strong_count() == 0;
-            // A connection that ended without a reset had no unread answer.
+
+            // A connection that closed without a reset had no unread data, so the owner has read
+            // the grant.
             lease.is_known |= lease.connections.iter().any(has_ended);
             lease
                 .connections
@@ -39,24 +42,29 @@ impl Engine {
         }
     }
 
-    /// Notes that a call named the lease, so that its owner has read the grant.
+    /// Records that a request referred to the lease, which proves that the owner has read the
+    /// grant.
     pub fn named(&self, id: &LeaseId) {
         if let Ok(lease) = self.state().leases.get_mut(id) {
             lease.is_known = true;
         }
     }
 
-    /// Notes that a connection was reset before its caller had read the grant. If that happened to all connections with
-    /// the grant, the owner has probably died: an auto-renewed lease then ends after its ttl, unless there is a sign of the
-    /// owner's life. Does nothing if the lease has ended.
+    /// Records that a connection was reset before the caller had read the grant. Does nothing if
+    /// the lease has ended.
+    ///
+    /// If this has happened to every connection that carried the grant, the owner has probably
+    /// died. An auto-renewed lease then expires after its ttl, unless there is new owner activity.
     pub fn disconnected(&self, id: &LeaseId, connection: &Connected) {
         let now = self.clock().now();
         let mut state = self.state();
         let Ok(lease) = state.leases.get_mut(id) else {
             return;
         };
+
         let connection = Rc::downgrade(&connection.0);
         lease.connections.retain(|known| !known.ptr_eq(&connection));
+
         if lease.connections.is_empty()
             && !lease.is_known
             && state
@@ -67,21 +75,28 @@ impl Engine {
         }
     }
 
-    /// Notes that no process that may own a lease has run since before `since`. An auto-renewed lease that no call has named
-    /// since then ends after its ttl, unless a call names it or its stream, its connection or its process is still there.
+    /// Records that the application has restarted, so that none of its processes started before
+    /// `since`.
+    ///
+    /// An auto-renewed lease that no request has used since then expires after its ttl. This does
+    /// not apply if a request uses it in time, or if it still has an open stream, an open
+    /// connection or a running process.
     pub fn owners_began(&self, since: Instant) {
         let now = self.clock().now();
         let mut state = self.state();
+
         let leases = state.leases.values();
         let orphans = leases.filter(|lease| !lease.has_living_owner());
         let orphans: Vec<_> = orphans.flat_map(|lease| lease.keys.ids()).collect();
+
         for (slot, lease) in orphans {
             state.slots.push(slot, SlotEvent::Orphaned { lease, since });
         }
         state.settle(now);
     }
 
-    /// Notes how long the owner of a lease needs to stop after `lost`. Does nothing if the lease has ended.
+    /// Records how long the owner of a lease needs to stop its work after receiving `lost`. Does
+    /// nothing if the lease has ended.
     pub fn extend_notice(&self, id: &LeaseId, notice: Duration) {
         let state = &mut *self.state();
         if let Ok(lease) = state.leases.get(id) {
@@ -91,10 +106,11 @@ impl Engine {
         }
     }
 
-    /// Releases a lease as soon as `gone` is ready, unless the lease ends before. Until then its owner counts as alive.
+    /// Binds a lease to its owner's process, and releases the lease as soon as `exited` resolves.
+    /// Until then, the owner is considered alive.
     ///
     /// # Errors
-    /// [`EngineError::UnknownLease`], [`EngineError::Lost`], [`EngineError::Released`].
+    /// Returns the same errors as [`Engine::get_lease`].
     pub fn release_when(
         &self,
         id: &LeaseId,
@@ -109,10 +125,12 @@ impl Engine {
                 Either::Right(((), _)) => None,
             }
         };
+
         let state = &mut *self.state();
         let lease = state.leases.get_mut(&id)?;
         lease.is_bound = true;
         state.slots.change(&lease.keys, Slot::bind);
+
         state.bound.push(Box::pin(bound));
         state.bell.engine.wake();
         Ok(())
@@ -120,7 +138,7 @@ impl Engine {
 }
 
 impl EngineState {
-    /// The slots with a lease whose owner is known to live.
+    /// Returns the slots that have a lease whose owner is known to be alive.
     pub(crate) fn slots_of_living_owners(&self) -> HashSet<SlotId> {
         let alive = self
             .leases
@@ -130,7 +148,7 @@ impl EngineState {
         keys.map(|leased| leased.slot).collect()
     }
 
-    /// Releases the leases whose processes ended.
+    /// Releases the leases that are bound to a process that has exited.
     pub(crate) fn release_bound(&mut self, cx: &mut Context<'_>, now: Instant) {
         while let Poll::Ready(Some(orphan)) = self.bound.poll_next_unpin(cx) {
             if let Some(id) = orphan {

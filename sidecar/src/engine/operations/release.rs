@@ -1,4 +1,4 @@
-//! The end of a lease: by its owner, or by a loss.
+//! Ends leases, either because the owner releases them or because they are lost.
 
 use pawl_lock::{
     Instant, LeaseRef, LossReason,
@@ -11,16 +11,21 @@ use crate::engine::{
 };
 
 impl Engine {
-    /// Releases a lease. The lease ends at the first poll. Its hold is released, handed to the next waiter or retained
-    /// in the background, unless `confirm` asks to wait for the backend's confirmation. Dropping the future does not
-    /// cancel the release.
+    /// Releases a lease. The lease ends on the first poll, and dropping the future after that does
+    /// not cancel the release.
+    ///
+    /// The hold is released, passed to the next waiter or retained in the background. With
+    /// `confirm`, the call waits for the backend to confirm the release.
     ///
     /// # Errors
-    /// [`EngineError::Lost`] if the lease was lost before, because the caller must know that its last work was not
-    /// protected; with `confirm` also if only the backend knows of the loss. [`EngineError::Released`] if it was released
-    /// before, unless the same call with `confirm` did that; [`EngineError::UnknownLease`] once that is forgotten.
-    /// [`EngineError::Unconfirmed`] with `confirm` only: the lease has ended, but the backend has not answered. The same call
-    /// waits for its next answer.
+    /// * [`EngineError::Lost`] if the lease had already been lost, because the caller must know
+    ///   that its latest work was not protected. With `confirm`, this includes a loss that only the
+    ///   backend knew about.
+    /// * [`EngineError::Released`] if the lease had already been released, unless both calls use
+    ///   `confirm`.
+    /// * [`EngineError::UnknownLease`] if the lease never existed or is no longer remembered.
+    /// * [`EngineError::Unconfirmed`], only with `confirm`, if the lease has ended but the backend
+    ///   has not responded. Repeating the call waits for the backend's next response.
     pub async fn release(&self, id: &LeaseId, confirm: bool) -> Result<(), EngineError> {
         match self.end(id, confirm)? {
             Some(sent) => sent.await,
@@ -28,10 +33,11 @@ impl Engine {
         }
     }
 
-    /// [`Engine::release`] in two steps: ends the lease, and returns what its caller must wait for, if anything.
+    /// Performs the synchronous part of [`Engine::release`]. Ends the lease, and returns a future
+    /// if the caller has to wait for the backend.
     ///
     /// # Errors
-    /// Those of [`Engine::release`].
+    /// Returns the same errors as [`Engine::release`].
     pub fn end(
         &self,
         id: &LeaseId,
@@ -39,22 +45,27 @@ impl Engine {
     ) -> Result<Option<impl Future<Output = Result<(), EngineError>> + use<>>, EngineError> {
         let now = self.clock().now();
         let mut state = self.state();
+
         let before = state.calls.len();
         let answers = state.release(now, id, confirm)?;
         if state.calls.len() == before && answers.is_none() {
             return Ok(None);
         }
+
         Ok(Some(async move {
-            // The release is sent to the backend before the caller is answered, because the caller may then notify
-            // another process, whose request must not reach the server first. In the first turn of the event loop
-            // the releases of one moment are joined, in the second one they are written.
+            // Let the release reach the backend before responding. The caller may notify another
+            // process next, whose request must not arrive at the server first. This takes two
+            // iterations of the event loop: one to batch concurrent releases, and one to write
+            // them.
             for _ in 0..2 {
                 tokio::task::yield_now().await;
             }
+
             let Some(mut answers) = answers else {
                 return Ok(());
             };
-            // Fails only after the last answer was seen.
+
+            // This fails only if the final confirmation has already been seen.
             let _ = answers.changed().await;
             match answers.borrow().clone() {
                 Some(ReleaseConfirmation::Lost(reason)) => Err(EngineError::Lost { reason }),
@@ -66,7 +77,8 @@ impl Engine {
         }))
     }
 
-    /// [`Engine::release`] for a `Drop`: releases a lease whose owner is gone. Does nothing if the lease has ended.
+    /// Releases a lease without waiting for the backend, for use in `Drop` when the owner is gone.
+    /// Does nothing if the lease has ended.
     pub fn give_up(&self, id: &LeaseId) {
         let now = self.clock().now();
         self.state().give_up(now, id);
@@ -74,8 +86,10 @@ impl Engine {
 }
 
 impl EngineState {
-    /// Releases every key of a lease. With `confirm`, returns the backend's answers, and a lease that was released in this way
-    /// before is no error. There are none if the backend has confirmed the release.
+    /// Releases every key of a lease.
+    ///
+    /// With `confirm`, returns a receiver for the backend's confirmation, or `None` if the backend
+    /// has already confirmed the release. Repeating such a release is not an error.
     fn release(
         &mut self,
         now: Instant,
@@ -86,24 +100,28 @@ impl EngineState {
         if confirm && !self.leases.contains(id) {
             return Ok(answers);
         }
+
         self.for_keys(id, |lease| SlotEvent::Release { lease, confirm })?;
         self.settle(now);
-        // A slot expires its leases before it handles an event, so a lease that had expired at `now` is closed as lost here.
+
+        // A slot expires its leases before it handles an event. If the lease had expired at `now`,
+        // it has just been closed as lost, and this call returns that error.
         let lease = self.leases.close(now, id, End::Released)?;
         for leased in lease.keys.as_slice() {
             self.slots.unhold(leased.slot, leased.lease);
         }
         self.settle(now);
+
         Ok(answers)
     }
 
-    /// [`EngineState::release`] for an owner that is gone.
+    /// Releases a lease whose owner is gone, without confirmation.
     pub(crate) fn give_up(&mut self, now: Instant, id: &LeaseId) {
-        // An error means that the lease ended before.
+        // An error only means that the lease has already ended.
         let _ = self.release(now, id, false);
     }
 
-    /// A slot lost one key of a lease, which ends the whole lease.
+    /// Ends a lease because one of its keys was lost, and revokes its other keys.
     pub(crate) fn lost(
         &mut self,
         now: Instant,
@@ -114,8 +132,10 @@ impl EngineState {
         let Ok(lease) = self.leases.close(now, &id, End::Lost(reason)) else {
             return;
         };
+
         for leased in lease.keys.as_slice() {
-            let (slot, lease) = (leased.slot, leased.lease);
+            let slot = leased.slot;
+            let lease = leased.lease;
             if (slot, lease) != lost {
                 let reason = LossReason::Sibling;
                 self.slots.push(slot, SlotEvent::Revoke { lease, reason });

@@ -1,4 +1,4 @@
-//! Renewals that a lease's owner asks for.
+//! Renews a lease at the request of its owner.
 
 use std::time::Duration;
 
@@ -7,12 +7,14 @@ use pawl_lock::slot::{RenewRefusal, SlotEvent};
 use crate::engine::{Engine, EngineError, LeaseId, LeaseInfo, options::check_ttl};
 
 impl Engine {
-    /// Extends a lease, to a new ttl if one is given. Dropping the future does not cancel the renewal.
+    /// Extends a lease, and changes its ttl if one is given. Dropping the future does not cancel
+    /// the renewal.
     ///
     /// # Errors
-    /// Those of [`Engine::lease`], and [`EngineError::Invalid`], [`EngineError::Limit`], [`EngineError::NotRenewed`]. After a
-    /// backend error the lease remains valid until its deadline. If only some keys of a lease were extended, the
-    /// lease's deadline is the earliest of its keys.
+    /// Returns the errors of [`Engine::get_lease`], as well as [`EngineError::Invalid`],
+    /// [`EngineError::LimitReached`] and [`EngineError::NotRenewed`]. After a backend error, the
+    /// lease remains valid until its deadline. If only some of its keys were extended, the earliest
+    /// of their deadlines applies.
     pub async fn renew(
         &self,
         id: &LeaseId,
@@ -22,6 +24,7 @@ impl Engine {
             let state = &mut *self.state();
             let service = &state.leases.get(id)?.service;
             let ttl = ttl.map(|ttl| check_ttl(ttl, service)).transpose()?;
+
             let answers = state.leases.begin_renewals(id, |leased, id| {
                 let lease = leased.lease;
                 state
@@ -31,17 +34,21 @@ impl Engine {
             state.settle(self.clock().now());
             (answers, ttl)
         };
+
         let mut refusal = None;
         for answer in answers {
-            // A slot is dropped without an answer only after its lease was lost.
+            // A slot is dropped without responding only after the lease has been lost.
             if let Err(why) = answer.await.unwrap_or(Err(RenewRefusal::Unknown)) {
                 refusal = Some(why);
             }
         }
-        let (now, mut state) = (self.clock().now(), self.state());
-        // Touched again, because the answers may have taken long to reach the caller's task.
+
+        // Check the lease again, because the results may have taken a long time to reach this task.
+        let now = self.clock().now();
+        let mut state = self.state();
         state.for_keys(id, SlotEvent::Touch)?;
         state.settle(now);
+
         let lease = state.leases.get_mut(id)?;
         match refusal {
             Some(RenewRefusal::Backend(error)) => Err(EngineError::NotRenewed {

@@ -1,7 +1,7 @@
 //! The table of backend calls in flight.
 //!
-//! Each call has its own waker, so it is polled only when it can make progress. It has no timer:
-//! the driver wakes up for the earliest timeout.
+//! Each call has its own waker, so it is polled only when it can make progress. Calls have no
+//! timers of their own, because the driver wakes up for the earliest timeout.
 
 use std::{
     collections::BTreeMap,
@@ -24,16 +24,17 @@ use tokio::task::coop::unconstrained;
 use super::{mailbox::Wakeups, policy_backend::PolicyBackend};
 use crate::{engine::SlotId, metrics::Operation};
 
-/// When a call times out, and a number that no other call has.
+/// Identifies a call by the instant at which it times out and a unique sequence number.
 pub(crate) type CallKey = (Instant, u64);
 
-/// The calls in flight, in the order of their timeouts.
+/// The backend calls in flight, ordered by timeout.
 pub(crate) struct Calls {
     in_flight: BTreeMap<CallKey, InFlight>,
     made: u64,
     bell: Arc<Wakeups>,
 }
 
+/// A backend call that has not finished yet.
 pub(crate) struct InFlight {
     pub(crate) slot: SlotId,
     pub(crate) id: CallId,
@@ -41,12 +42,12 @@ pub(crate) struct InFlight {
     pub(crate) operation: Operation,
     pub(crate) start: Instant,
     answer: LocalBoxFuture<'static, CallResponse>,
-    /// Makes an answer of the call's kind from an error.
+    /// Wraps an error in the response variant that matches this call.
     failed: fn(BackendError) -> CallResponse,
     waker: Arc<CallWaker>,
 }
 
-/// Lists its call for the engine's task, at most once between two polls.
+/// Queues its call for the driver to poll. A call is queued at most once between two polls.
 struct CallWaker {
     key: CallKey,
     is_listed: AtomicBool,
@@ -66,7 +67,7 @@ impl Calls {
     pub(crate) fn prepare(
         &mut self,
         (slot, id): (SlotId, CallId),
-        service: &Rc<PolicyBackend>,
+        backend: &Rc<PolicyBackend>,
         call: BackendCall,
         now: Instant,
         deadline: Instant,
@@ -83,17 +84,19 @@ impl Calls {
                 CallResponse::Abandon(Err(error))
             }),
         };
-        let backend = Arc::clone(&service.backend.backend);
+        let client = Arc::clone(&backend.backend.backend);
         self.made += 1;
 
         InFlight {
             slot,
             id,
-            service: Rc::clone(service),
+            service: Rc::clone(backend),
             operation,
             start: now,
-            // Otherwise a task that has used up its budget would take an answer that is there for a timeout.
-            answer: unconstrained(ask(backend, call)).boxed_local(),
+            // Opt out of tokio's cooperative scheduling. Otherwise a task that has used up its
+            // budget would see `Pending` for a response that has arrived, and could report a
+            // timeout.
+            answer: unconstrained(ask(client, call)).boxed_local(),
             failed,
             waker: Arc::new(CallWaker {
                 key: (deadline, self.made),
@@ -119,21 +122,22 @@ impl Calls {
         self.in_flight.len()
     }
 
-    /// The call that times out first.
+    /// Returns the key of the call that times out first.
     pub(crate) fn first(&self) -> Option<CallKey> {
         self.in_flight.first_key_value().map(|(key, _)| *key)
     }
 }
 
 impl InFlight {
-    /// The response that reports this call's timeout.
+    /// Returns the response that reports a timeout of this call.
     pub(crate) fn timed_out(&self) -> CallResponse {
         (self.failed)(BackendError::timeout())
     }
 
     pub(crate) fn poll(&mut self) -> Poll<CallResponse> {
-        // Reset before the poll, so that a wake-up during it lists the call again.
+        // Clear the flag before polling, so that a wake-up during the poll queues the call again.
         self.waker.is_listed.swap(false, Ordering::AcqRel);
+
         let waker = Waker::from(Arc::clone(&self.waker));
         self.answer.poll_unpin(&mut Context::from_waker(&waker))
     }
@@ -150,7 +154,7 @@ impl Wake for CallWaker {
 
 impl fmt::Debug for Calls {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_tuple("Calls").field(&self.len()).finish()
+        f.debug_tuple("CallTable").field(&self.len()).finish()
     }
 }
 

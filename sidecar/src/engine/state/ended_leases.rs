@@ -1,4 +1,4 @@
-//! A memory of leases that ended, so that their owners learn how.
+//! A bounded history of ended leases, so that their owners can find out how they ended.
 
 use std::{collections::VecDeque, time::Duration};
 
@@ -10,10 +10,11 @@ use crate::engine::{EngineError, IdMap, LeaseId};
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum End {
     Lost(LossReason),
+    /// Released by its owner.
     Released,
-    /// Released, and the backend has said so.
+    /// Released, and the backend has confirmed the release.
     Confirmed,
-    /// Released, and the backend has its mark.
+    /// Released after the backend stored the mark of its `once` run.
     Done,
 }
 
@@ -26,19 +27,22 @@ impl From<End> for EngineError {
     }
 }
 
-/// The bound for losses. They are kept apart from releases, because the owner of a lost lease must learn of the loss,
-/// however many leases are released meanwhile.
+/// The limits for lost leases. Losses are tracked separately from releases, because an owner must
+/// learn of a loss no matter how many other leases are released in the meantime.
 const LOST: Bound = Bound {
     most: 10_000,
     age: Duration::from_mins(10),
 };
-/// The bound for releases, so that a repeated release gets a clear answer.
+
+/// The limits for released leases, which are remembered so that a repeated release gets a clear
+/// response.
 const RELEASED: Bound = Bound {
     most: 4_096,
     age: Duration::from_mins(1),
 };
 
-/// The leases that ended recently. Number and age are bounded; both bounds are applied when one is added.
+/// The recently ended leases. Entries that exceed the count or age limit are evicted when another
+/// entry is added.
 #[derive(Debug, Default)]
 pub(crate) struct Ended {
     known: IdMap<LeaseId, End>,
@@ -46,6 +50,7 @@ pub(crate) struct Ended {
     released: VecDeque<(Instant, LeaseId)>,
 }
 
+/// How many ended leases of one kind are remembered, and for how long.
 #[derive(Clone, Copy)]
 struct Bound {
     most: usize,
@@ -53,7 +58,8 @@ struct Bound {
 }
 
 impl Ended {
-    /// Remembers the end of a lease.
+    /// Records how a lease ended, and evicts the oldest entries of the same kind that exceed the
+    /// limits.
     pub(crate) fn add(&mut self, now: Instant, id: LeaseId, end: End) {
         let (queue, bound) = match end {
             End::Lost(_) => (&mut self.lost, LOST),
@@ -61,6 +67,7 @@ impl Ended {
         };
         queue.push_back((now, id));
         self.known.insert(id, end);
+
         while let Some((at, oldest)) = queue.front().copied() {
             if queue.len() <= bound.most && now.saturating_since(at) <= bound.age {
                 break;
@@ -70,15 +77,16 @@ impl Ended {
         }
     }
 
-    /// Replaces the end of a released lease by what the backend says of it.
+    /// Replaces the entry of a released lease with the result that the backend reported.
     pub(crate) fn change(&mut self, now: Instant, id: LeaseId, end: End) {
-        if let Some(index) = self.released.iter().rposition(|(_, of)| *of == id) {
+        if let Some(index) = self.released.iter().rposition(|(_, other)| *other == id) {
             self.released.remove(index);
         }
         self.add(now, id, end);
     }
 
-    /// Whether the lease has ended in this way; otherwise the error of a call on it.
+    /// Returns `Ok` if the lease ended as `end` says, and otherwise the result of
+    /// [`Self::error_for`].
     pub(crate) fn check(&self, id: &LeaseId, end: End) -> Result<(), EngineError> {
         match self.known.get(id) {
             Some(known) if *known == end => Ok(()),
@@ -86,14 +94,14 @@ impl Ended {
         }
     }
 
-    /// How many ends are remembered.
+    /// Returns the number of remembered leases.
     #[cfg(test)]
     pub(crate) fn len(&self) -> usize {
         self.known.len()
     }
 
-    /// The error of a call on a lease that has ended; [`EngineError::UnknownLease`] if its end is not, or no longer,
-    /// remembered.
+    /// Returns the error for an operation on a lease that is not active. This is
+    /// [`EngineError::UnknownLease`] if the lease never existed or has been evicted.
     pub(crate) fn error(&self, id: &LeaseId) -> EngineError {
         self.known
             .get(id)
@@ -112,12 +120,15 @@ mod tests {
         let lost = LeaseId::random();
         ended.add(now, lost, End::Released);
         ended.change(now, lost, End::Lost(LossReason::Expired));
+
         let first = LeaseId::random();
         ended.add(now, first, End::Released);
         assert!(matches!(ended.error(&first), EngineError::Released));
+
         for _ in 0..RELEASED.most {
             ended.add(now, LeaseId::random(), End::Released);
         }
+
         assert!(matches!(ended.error(&first), EngineError::UnknownLease));
         assert!(matches!(
             ended.error(&lost),
@@ -134,9 +145,11 @@ mod tests {
         let start = Instant::from_nanos(1);
         let first = LeaseId::random();
         ended.add(start, first, End::Lost(LossReason::Idle));
+
         let later = start.saturating_add(LOST.age + Duration::from_nanos(1));
         ended.add(later, LeaseId::random(), End::Lost(LossReason::Idle));
         assert!(matches!(ended.error(&first), EngineError::UnknownLease));
+
         for _ in 0..2 * LOST.most {
             ended.add(later, LeaseId::random(), End::Lost(LossReason::Idle));
         }

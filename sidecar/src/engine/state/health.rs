@@ -1,4 +1,4 @@
-//! The health of a backend, as its keeper reports it.
+//! The health of a backend, as determined by its supervisor.
 
 use std::fmt;
 
@@ -8,17 +8,17 @@ use pawl_lock::{
     backend::{ErrorCategory, Finding},
 };
 
-/// The health of a backend at its last check.
+/// The result of a backend's last health check.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(crate) enum Health {
-    /// Not checked yet.
+    /// The backend has not been checked yet.
     #[default]
     Unknown,
-    /// It answers, and no finding prevents locks.
+    /// The backend responds, and none of the findings is fatal.
     Ready(Vec<Finding>),
-    /// It answers, but a finding prevents locks.
+    /// The backend responds, but a fatal finding prevents it from granting locks.
     Unsafe(Vec<Finding>),
-    /// It cannot be used.
+    /// The health check failed.
     Down {
         reason: &'static str,
         message: String,
@@ -26,7 +26,7 @@ pub(crate) enum Health {
 }
 
 impl Health {
-    /// The health that a check shows.
+    /// Classifies the result of a health check.
     pub(crate) fn of(result: Result<Vec<Finding>, BackendError>) -> Self {
         match result {
             Ok(findings) if findings.iter().any(|finding| finding.is_fatal) => {
@@ -40,7 +40,7 @@ impl Health {
         }
     }
 
-    /// Whether the backend grants locks; nothing before the first check.
+    /// Returns whether the backend can grant locks, or `None` before the first check.
     pub(crate) const fn is_ready(&self) -> Option<bool> {
         match self {
             Self::Unknown => None,
@@ -49,7 +49,7 @@ impl Health {
         }
     }
 
-    /// The reason of the condition `BackendReady`.
+    /// Returns the reason for the `BackendReady` condition.
     pub(crate) fn reason(&self) -> &'static str {
         match self {
             Self::Unknown => reasons::UNKNOWN,
@@ -62,8 +62,9 @@ impl Health {
         }
     }
 
-    /// Whether other sidecars can ask this one for a hold that it keeps idle. They cannot through a pooler, or without
-    /// the right to publish and subscribe.
+    /// Returns whether the backend delivers hints, which other sidecars need in order to request an
+    /// idle hold from this one. Hints do not work through a connection pooler, or without
+    /// permission to publish and subscribe.
     pub(crate) fn can_be_asked(&self) -> bool {
         let silent = [reasons::HINTS_FORBIDDEN, reasons::POOLER_DETECTED];
         !self
@@ -72,7 +73,7 @@ impl Health {
             .any(|finding| silent.contains(&finding.reason))
     }
 
-    /// The findings of the check, fatal or not.
+    /// Returns all findings of the check, including those that are not fatal.
     pub(crate) fn findings(&self) -> &[Finding] {
         match self {
             Self::Ready(findings) | Self::Unsafe(findings) => findings,
@@ -81,7 +82,7 @@ impl Health {
     }
 }
 
-/// The reason of an error that has none of its own.
+/// Returns the condition reason for an error that does not specify one.
 const fn usual(category: ErrorCategory) -> &'static str {
     match category {
         ErrorCategory::Timeout | ErrorCategory::Connection | ErrorCategory::Unavailable => {
@@ -95,7 +96,7 @@ const fn usual(category: ErrorCategory) -> &'static str {
     }
 }
 
-/// The message of the condition `BackendReady`.
+/// Formats the message of the `BackendReady` condition.
 impl fmt::Display for Health {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {

@@ -1,4 +1,5 @@
-//! The leases that applications hold, and a memory of how the last ones ended.
+//! The table of leases that applications hold, with their pending renewals and release
+//! confirmations.
 
 use std::{
     rc::{Rc, Weak},
@@ -20,9 +21,11 @@ use super::{
 };
 use crate::engine::{EngineError, IdMap, KeyGrant, LeaseEvent, LeaseId, Limit, SlotId};
 
-/// Renewals of one lease that may be under way at a time. Each of them renews every key of the lease.
+/// The maximum number of concurrent renewals of one lease. Each of them covers every key of the
+/// lease.
 const MAX_RENEWALS: usize = 64;
-/// When a caller may ask again at that limit.
+
+/// The retry delay suggested to a caller that exceeds [`MAX_RENEWALS`].
 const RENEWALS_RETRY: Duration = Duration::from_millis(500);
 
 /// A lease that an application holds.
@@ -36,19 +39,22 @@ pub(crate) struct Lease {
     pub(crate) granted: Instant,
     pub(crate) granted_at: WallTime,
     pub(crate) keys: LeasedKeys,
-    /// The connections that its grant was answered on, except those that were reset.
+    /// The connections that the grant was written to, except those that were reset.
     pub(crate) connections: Vec<Weak<()>>,
-    /// Whether its owner has shown that it read the grant.
+    /// Whether the owner is known to have read the grant.
     pub(crate) is_known: bool,
-    /// Open streams that stand for its owner.
+    /// The number of open streams that prove that the owner is alive.
     pub(crate) attached: u32,
-    /// Whether it ends with a process, which runs for as long as the lease lives.
+    /// Whether the lease is bound to a process. The lease is released when that process exits, so
+    /// the process of an active lease is running.
     pub(crate) is_bound: bool,
-    /// Shared with each renewal of a key that is under way, so that the references count them. Made by the first renewal.
+    /// Counts the pending renewals of individual keys through its reference count, because each of
+    /// them holds a clone. Created by the first renewal.
     pub(crate) renewals: Option<Rc<()>>,
-    /// Made by the first subscription.
+    /// Sends events to the subscribers. Created by the first subscription.
     pub(crate) changes: Option<watch::Sender<Option<LeaseEvent>>>,
-    /// The mark to write when its run is done, if it is a lease of [`crate::engine::operations::once`].
+    /// The mark to write when the run is done. Set only for the lease of a
+    /// [`once`](crate::engine::operations::once) run.
     pub(crate) mark: Option<Box<NewMark>>,
 }
 
@@ -61,11 +67,11 @@ pub(crate) struct LeasedKey {
     pub(crate) token: FencingToken,
 }
 
-/// The keys of a lease, in the order of their bytes.
+/// The keys of a lease, sorted bytewise.
 #[derive(Debug)]
 pub(crate) enum LeasedKeys {
     One(LeasedKey),
-    /// At least one.
+    /// Never empty.
     Several(Box<[LeasedKey]>),
 }
 
@@ -77,7 +83,7 @@ impl LeasedKeys {
         }
     }
 
-    /// The slots of the keys, and the numbers that the slots know the lease by.
+    /// Returns the slot of each key, together with the id of the lease within that slot.
     pub(crate) fn ids(&self) -> Vec<(SlotId, LeaseRef)> {
         let keys = self.as_slice().iter();
         keys.map(|leased| (leased.slot, leased.lease)).collect()
@@ -93,14 +99,15 @@ impl LeasedKeys {
 }
 
 impl Lease {
-    /// Whether the process that it is bound to runs, or a connection that it was granted on, or a stream that stands
-    /// for its owner, is still open.
+    /// Returns whether the owner is known to be alive. That is the case if the lease is bound to a
+    /// process, has an attached stream, or was granted on a connection that is still open.
     pub(crate) fn has_living_owner(&self) -> bool {
         let is_open = |connection: &Weak<()>| connection.strong_count() > 0;
         self.is_bound || self.attached > 0 || self.connections.iter().any(is_open)
     }
 
-    /// Publishes the last event. The sender is dropped with the lease, so none follows.
+    /// Publishes the final event. No other event can follow, because the sender is dropped with the
+    /// lease.
     fn publish_end(&self, end: End) {
         if let Some(changes) = &self.changes {
             changes.send_replace(Some(match end {
@@ -111,29 +118,33 @@ impl Lease {
     }
 }
 
-/// A slot's answer to a renewal.
+/// The result of renewing one key of a lease.
 pub(crate) type Renewed = Result<Deadline, RenewRefusal>;
-/// The backend's answers about a released lease. Only [`ReleaseConfirmation::Unknown`] is followed by another.
+
+/// Receives the backend's confirmations of a release. Every value except
+/// [`ReleaseConfirmation::Unknown`] is final.
 pub(crate) type Answers = watch::Receiver<Option<ReleaseConfirmation>>;
 
-/// A released lease whose caller asked whether the backend had it until the end.
+/// A release whose caller wants the backend to confirm that the lease was held until the end.
 #[derive(Debug)]
 struct Unconfirmed {
-    /// Its keys without a final answer.
+    /// The keys that have no final confirmation yet.
     left: Vec<(SlotId, LeaseRef)>,
     answer: watch::Sender<Option<ReleaseConfirmation>>,
 }
 
-/// Every lease of the engine, with the calls on leases that wait for an answer of their slots.
+/// All leases of the engine, with the renewals and releases that are waiting for a result from a
+/// slot.
 #[derive(Debug, Default)]
 pub(crate) struct Leases {
     alive: IdMap<LeaseId, Lease>,
     pub(crate) ended: Ended,
-    /// The callers of renewals, each with its share of [`Lease::renewals`].
+    /// The pending renewals, each with the channel to its caller and a clone of
+    /// [`ActiveLease::renewal_counter`].
     renewals: IdMap<RenewId, (oneshot::Sender<Renewed>, Rc<()>)>,
     last_renewal: u64,
     unconfirmed: IdMap<LeaseId, Unconfirmed>,
-    /// The lease of each key in [`Unconfirmed::left`].
+    /// Maps each key in [`UnconfirmedRelease::pending_keys`] back to its lease.
     unconfirmed_keys: IdMap<(SlotId, LeaseRef), LeaseId>,
 }
 
@@ -150,12 +161,12 @@ impl Leases {
         self.alive.values()
     }
 
-    /// A lease that has not ended; the error says how it ended.
+    /// Returns an active lease, or an error that says how the lease ended.
     pub(crate) fn get(&self, id: &LeaseId) -> Result<&Lease, EngineError> {
         self.alive.get(id).ok_or_else(|| self.ended.error(id))
     }
 
-    /// See [`Leases::get`].
+    /// Like [`Self::get`], but returns a mutable reference.
     pub(crate) fn get_mut(&mut self, id: &LeaseId) -> Result<&mut Lease, EngineError> {
         self.alive.get_mut(id).ok_or_else(|| self.ended.error(id))
     }
@@ -164,8 +175,8 @@ impl Leases {
         self.alive.insert(id, lease);
     }
 
-    /// Removes a lease, remembers how it ended, notifies its subscribers and updates the metrics. The caller must notify the
-    /// lease's slots.
+    /// Removes a lease, records how it ended, notifies its subscribers and updates the metrics. The
+    /// caller is responsible for notifying the lease's slots.
     pub(crate) fn close(
         &mut self,
         now: Instant,
@@ -175,6 +186,7 @@ impl Leases {
         let lease = self.alive.remove(id).ok_or_else(|| self.ended.error(id))?;
         self.ended.add(now, *id, end);
         lease.publish_end(end);
+
         let lost = match end {
             End::Lost(reason) => {
                 self.forget_question(id);
@@ -182,23 +194,25 @@ impl Leases {
             }
             End::Released | End::Confirmed | End::Done => None,
         };
+
         let held_for = now.saturating_since(lease.granted);
         lease.service.metrics.ended(held_for, lost);
+
         Ok(lease)
     }
 
-    /// Enters a renewal for every key of a lease, and passes each to `push`. Each is counted until [`Leases::renewed`] has its
-    /// answer.
+    /// Registers a renewal for every key of a lease and calls `push` for each. Returns one receiver
+    /// for each key. A renewal counts towards [`MAX_RENEWALS`] until [`Self::finish_renewal`]
+    /// delivers its result.
     pub(crate) fn begin_renewals(
         &mut self,
         id: &LeaseId,
         mut push: impl FnMut(&LeasedKey, RenewId),
     ) -> Result<Vec<oneshot::Receiver<Renewed>>, EngineError> {
         let lease = self.alive.get_mut(id).ok_or_else(|| self.ended.error(id))?;
-        let (keys, count) = (
-            lease.keys.as_slice(),
-            lease.renewals.get_or_insert_default(),
-        );
+        let keys = lease.keys.as_slice();
+        let count = lease.renewals.get_or_insert_default();
+
         if Rc::strong_count(count) > MAX_RENEWALS * keys.len() {
             return Err(EngineError::Limit {
                 limit: Limit::Renewals,
@@ -206,32 +220,36 @@ impl Leases {
                 retry_after: RENEWALS_RETRY,
             });
         }
+
         let begin = |leased| {
             self.last_renewal += 1;
-            let (id, (sender, answer)) = (RenewId(self.last_renewal), oneshot::channel());
-            self.renewals.insert(id, (sender, Rc::clone(count)));
-            push(leased, id);
-            answer
+            let renew_id = RenewId(self.last_renewal);
+            let (sender, receiver) = oneshot::channel();
+            self.renewals.insert(renew_id, (sender, Rc::clone(count)));
+            push(leased, renew_id);
+            receiver
         };
         Ok(keys.iter().map(begin).collect())
     }
 
-    /// A number for a renewal that has no caller.
+    /// Allocates an id for a renewal that no caller waits for.
     pub(crate) fn next_renewal(&mut self) -> RenewId {
         self.last_renewal += 1;
         RenewId(self.last_renewal)
     }
 
-    /// Hands a slot's answer to the caller of the renewal, if it has one.
+    /// Sends the result of a renewal to its caller, if it has one.
     pub(crate) fn renewed(&mut self, id: RenewId, result: Renewed) {
         if let Some((caller, _)) = self.renewals.remove(&id) {
-            // Fails if the caller is gone. The renewal stands.
+            // Sending fails if the caller is gone, which does not undo the renewal.
             let _ = caller.send(result);
         }
     }
 
-    /// Prepares for the backend's answers about a lease that is about to be released. If a caller has released it before in this
-    /// way, returns the next answer, or `None` if the last one was that it is released.
+    /// Subscribes to the backend's confirmation for a lease that is about to be released.
+    ///
+    /// If the lease has already been released with confirmation, the receiver yields the next
+    /// confirmation of that release. Returns `None` if the backend has already confirmed it.
     pub(crate) fn ask(&mut self, id: &LeaseId) -> Result<Option<Answers>, EngineError> {
         if let Some(asked) = self.unconfirmed.get(id) {
             return Ok(Some(asked.answer.subscribe()));
@@ -239,15 +257,18 @@ impl Leases {
         let Some(lease) = self.alive.get(id) else {
             return self.ended.check(id, End::Confirmed).map(|()| None);
         };
+
         let left = lease.keys.ids();
         self.unconfirmed_keys
             .extend(left.iter().map(|leased| (*leased, *id)));
+
         let (answer, answers) = watch::channel(None);
         self.unconfirmed.insert(*id, Unconfirmed { left, answer });
         Ok(Some(answers))
     }
 
-    /// Takes the backend's answer about one key of a released lease.
+    /// Records the backend's confirmation for one key of a released lease. The caller is notified
+    /// as soon as one key is lost or has an unknown outcome, or once all keys are released.
     pub(crate) fn confirmed(
         &mut self,
         now: Instant,
@@ -260,6 +281,7 @@ impl Leases {
         let Some(asked) = self.unconfirmed.get_mut(&id) else {
             return;
         };
+
         let end = match &answer {
             ReleaseConfirmation::Unknown(_) => None,
             ReleaseConfirmation::Released => {
@@ -272,6 +294,7 @@ impl Leases {
             }
             ReleaseConfirmation::Lost(reason) => Some(End::Lost(*reason)),
         };
+
         asked.answer.send_replace(Some(answer));
         if let Some(end) = end {
             self.ended.change(now, id, end);
@@ -279,7 +302,7 @@ impl Leases {
         }
     }
 
-    /// Forgets that a caller asked about a lease.
+    /// Stops tracking the confirmation of a lease's release.
     fn forget_question(&mut self, id: &LeaseId) {
         let asked = self.unconfirmed.remove(id);
         for leased in asked.into_iter().flat_map(|asked| asked.left) {
@@ -287,7 +310,7 @@ impl Leases {
         }
     }
 
-    /// The memory that is used, for tests that look for growth.
+    /// Returns the sizes of all collections, for tests that check for leaks.
     #[cfg(test)]
     pub(crate) fn sizes(&self) -> Vec<usize> {
         vec![

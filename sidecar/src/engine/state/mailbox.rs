@@ -1,4 +1,4 @@
-//! Queues of the events that backends send to the engine.
+//! The queues through which backends send events to the engine.
 
 use std::{
     collections::VecDeque,
@@ -14,31 +14,33 @@ use pawl_lock::backend::{BackendEvent, EventHandler};
 
 use super::calls::CallKey;
 
-/// The maximum number of hints in a mailbox. Further hints are replaced by one resync, after which every slot calls its
-/// backend again.
+/// The maximum number of hints in a mailbox. On overflow, all hints are replaced by a single
+/// resync, which makes every slot call its backend again.
 const MAX_HINTS: usize = 1024;
 
-/// A bounded queue between a backend, which may run on another thread, and the engine.
+/// A bounded event queue from a backend, which may run on another thread, to the engine.
 #[derive(Debug)]
 pub(crate) struct Mailbox {
     mail: Mutex<Mail>,
     bell: Arc<Wakeups>,
 }
 
-/// The signal that all mailboxes and calls of an engine share.
+/// Wakes the driver and tells it what needs attention. All mailboxes and calls of an engine share
+/// one instance.
 #[derive(Debug, Default)]
 pub(crate) struct Wakeups {
     has_mail: AtomicBool,
-    /// The calls that were woken since their last poll.
+    /// The calls that have been woken since they were last polled.
     pub(crate) calls: Mutex<VecDeque<CallKey>>,
-    /// Wakes the engine's task.
+    /// The waker of the driver task.
     pub(crate) engine: AtomicWaker,
 }
 
 impl Wakeups {
-    /// Whether any mailbox received an event since the last call.
+    /// Returns whether any mailbox has received an event since the last call, and clears the flag.
     pub(crate) fn rang(&self) -> bool {
-        // Reset before the mailboxes are read, so that an event that arrives meanwhile rings again.
+        // The flag is cleared before the mailboxes are read, so an event that arrives during the
+        // read sets it again.
         self.has_mail.swap(false, Ordering::AcqRel)
     }
 }
@@ -46,8 +48,9 @@ impl Wakeups {
 #[derive(Debug, Default)]
 struct Mail {
     hints: VecDeque<BackendEvent>,
-    /// The ids of lost sessions, without duplicates, so the number of sessions bounds them. They are kept apart from
-    /// the hints, because hints may be dropped and lost sessions must not be.
+    /// The ids of lost sessions. Duplicates are skipped, so the number of sessions bounds this
+    /// list. It is separate from the hints, because hints may be dropped but lost sessions must not
+    /// be.
     sessions: Vec<u64>,
     resync: bool,
 }
@@ -60,9 +63,10 @@ impl Mailbox {
         }
     }
 
-    /// Takes all events, lost sessions first.
+    /// Removes and returns all events, with the lost sessions first.
     pub(crate) fn take(&self) -> Vec<BackendEvent> {
         let mail = std::mem::take(&mut *self.mail.lock());
+
         let sessions = mail
             .sessions
             .into_iter()
@@ -95,6 +99,7 @@ impl EventHandler for Mailbox {
                 }
             }
         }
+
         self.bell.has_mail.store(true, Ordering::Release);
         self.bell.engine.wake();
     }
@@ -111,11 +116,13 @@ mod tests {
         let bell = Arc::<Wakeups>::default();
         let mailbox = Mailbox::new(Arc::clone(&bell));
         let key = Key::try_new("a").unwrap();
+
         mailbox.notify(BackendEvent::SessionLost { session: 7 });
         for _ in 0..=MAX_HINTS {
             mailbox.notify(BackendEvent::MayBeFree { key: key.clone() });
         }
         mailbox.notify(BackendEvent::SessionLost { session: 7 });
+
         assert_eq!(
             mailbox.take(),
             vec![
@@ -123,9 +130,11 @@ mod tests {
                 BackendEvent::Resync
             ]
         );
+
         mailbox.notify(BackendEvent::MayBeFree { key: key.clone() });
         assert_eq!(mailbox.take(), vec![BackendEvent::MayBeFree { key }]);
         assert_eq!(mailbox.take(), vec![]);
+
         assert!(bell.rang());
         assert!(!bell.rang());
     }

@@ -1,4 +1,4 @@
-//! A policy as the engine serves it.
+//! The runtime state of a policy.
 
 use std::{cell::RefCell, rc::Rc};
 
@@ -7,34 +7,37 @@ use pawl_lock::{Instant, PolicyName, backend::SafetyClass};
 use super::policy_backend::{Opened, PolicyBackend};
 use crate::engine::{EngineError, OpenError, settings::PolicySettings};
 
-/// A policy that the engine serves. Its terms change in place when its file does.
+/// A policy that the engine serves. When the policy's file changes, this value is updated in place,
+/// so references to it stay valid.
 #[derive(Debug)]
 pub struct Policy {
     name: PolicyName,
     state: RefCell<PolicyState>,
 }
 
+/// The part of a [`Policy`] that changes when its file does.
 #[derive(Debug)]
 pub(crate) struct PolicyState {
-    /// The newest settings that the engine accepted.
+    /// The most recent settings that the engine accepted.
     pub(crate) settings: Rc<PolicySettings>,
     pub(crate) phase: Phase,
 }
 
-/// The phase of a policy. At most one [`PolicyBackend`] is open for it in every phase.
+/// The lifecycle phase of a policy. In every phase, the policy has at most one [`PolicyBackend`].
 #[derive(Debug)]
 pub(crate) enum Phase {
+    /// The backend grants leases.
     Serving(Rc<PolicyBackend>),
-    /// Its backend could never be opened.
+    /// The backend could not be opened, and there is no previous one to fall back on.
     Refused(OpenError),
-    /// The next backend is opened after the leases on the old one have ended.
+    /// The backend has changed. The next one is started once all leases on the old one have ended.
     Switching {
         old: Rc<PolicyBackend>,
         next: Box<Opened>,
-        /// When the remaining leases on the old backend are ended.
+        /// When any leases that remain on the old backend are revoked.
         until: Instant,
     },
-    /// Its file was removed, and it has leases left.
+    /// The policy's file was removed, but some of its leases are still active.
     Removed(Rc<PolicyBackend>),
 }
 
@@ -56,17 +59,17 @@ impl Policy {
         }
     }
 
-    /// Its name.
+    /// Returns the policy's name, which is unique within the sidecar.
     pub fn name(&self) -> &PolicyName {
         &self.name
     }
 
-    /// Whether it asks for the pod's bearer token (`sidecar.auth: Token`).
+    /// Returns whether callers must send the pod's bearer token (`sidecar.auth: Token`).
     pub fn requires_token(&self) -> bool {
         self.state.borrow().settings.requires_token
     }
 
-    /// The backend's name, such as `redis`.
+    /// Returns the name of the backend, such as `redis`.
     pub fn backend(&self) -> &'static str {
         let state = self.state.borrow();
         match state.phase.service() {
@@ -78,7 +81,7 @@ impl Policy {
         }
     }
 
-    /// The guarantees of its backend; nothing while the policy is refused.
+    /// Returns the safety class of the backend, or `None` while the policy is refused.
     pub fn class(&self) -> Option<SafetyClass> {
         let state = self.state.borrow();
         let service = state.phase.service()?;
@@ -97,7 +100,8 @@ impl Policy {
         self.state.borrow().phase.service().map(Rc::clone)
     }
 
-    /// When the remaining leases on the old backend are ended, if the backend is changing.
+    /// Returns when the remaining leases on the old backend are revoked, or `None` if the policy is
+    /// not switching backends.
     pub(crate) fn switches_at(&self) -> Option<Instant> {
         match &self.state.borrow().phase {
             Phase::Switching { until, .. } => Some(*until),
@@ -105,12 +109,12 @@ impl Policy {
         }
     }
 
-    /// Whether callers can find it by its name.
+    /// Returns whether callers can look the policy up by name.
     pub(crate) fn is_known(&self) -> bool {
         !matches!(self.state.borrow().phase, Phase::Removed(_))
     }
 
-    /// The service that grants new leases.
+    /// Returns the backend that grants new leases, or the reason why none does.
     pub(crate) fn serving(&self) -> Result<Rc<PolicyBackend>, EngineError> {
         match &self.state.borrow().phase {
             Phase::Serving(service) => Ok(Rc::clone(service)),

@@ -1,4 +1,4 @@
-//! One policy's backend, with the slots on it.
+//! The open backend of a policy, and the state that the engine keeps for it.
 
 use std::{
     cell::{Cell, RefCell},
@@ -26,37 +26,41 @@ use crate::{
     metrics::PolicyMetrics,
 };
 
-/// The retry time of callers if a retry cannot help soon.
+/// The retry delay suggested to callers when a quick retry cannot succeed.
 const RARELY: Duration = Duration::from_secs(30);
 
-/// A backend that was opened for a policy, with the slots on it. A policy has at most one at a time.
+/// The open backend of a policy, with its slots, health and counters. A policy has at most one at a
+/// time.
 #[derive(Debug)]
 pub(crate) struct PolicyBackend {
     pub(crate) backend: Opened,
     pub(crate) mailbox: Arc<Mailbox>,
     pub(crate) metrics: PolicyMetrics,
-    /// The newest settings. Running leases keep the terms of their grant.
+    /// The most recent settings. Active leases keep the settings that they were granted with.
     pub(crate) settings: RefCell<Rc<PolicySettings>>,
     pub(crate) health: RefCell<Health>,
     pub(crate) retention: RefCell<RetentionStats>,
-    /// The largest token that this sidecar was granted.
+    /// The highest fencing token that this backend has granted to this sidecar.
     pub(crate) newest: Cell<FencingToken>,
-    /// Asks the keeper to check the backend now.
+    /// Tells the supervisor to run a health check early.
     pub(crate) check_now: Notify,
-    /// Whether the backend was used since its keeper last looked.
+    /// Whether the backend has been used since the supervisor's last idle check.
     is_used: Cell<bool>,
+    /// Wakes [`Self::wait_for_use`].
     used: Notify,
     pub(crate) slots: RefCell<HashMap<Key, SlotId>>,
-    /// Slots that lost their last lease, oldest first. Some of them may be in use again, or gone.
+    /// The slots whose last user has left, oldest first. These are the candidates for eviction. An
+    /// entry may be stale if its slot is in use again or has been dropped.
     pub(crate) spare: RefCell<VecDeque<SlotId>>,
-    /// Slots with a lease or a waiter.
+    /// The number of slots that have a lease or a waiter.
     pub(crate) active: Cell<usize>,
     pub(crate) waiters: Cell<usize>,
-    /// When the marks end that this sidecar has written.
+    /// The expiry times of the marks that this sidecar has written, earliest first.
     pub(crate) marks: RefCell<BinaryHeap<Reverse<Instant>>>,
-    /// Whether nothing new is granted. The service is closed when its last slot is gone.
+    /// Whether the backend has stopped granting new leases. It is closed once its last slot is
+    /// dropped.
     pub(crate) is_retiring: Cell<bool>,
-    /// Ends its keeper.
+    /// Stops the supervisor.
     pub(crate) closed: Notify,
 }
 
@@ -70,7 +74,9 @@ pub(crate) struct Opened {
 
 impl std::fmt::Debug for Opened {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_tuple("Opened").field(&self.profile.name).finish()
+        f.debug_tuple("OpenedBackend")
+            .field(&self.profile.name)
+            .finish()
     }
 }
 
@@ -102,25 +108,28 @@ impl PolicyBackend {
         }
     }
 
-    /// Ends its keeper and removes its series. It has no slots any more.
+    /// Stops the supervisor and removes the backend's metric series. The backend must have no slots
+    /// left.
     pub(crate) fn close(&self) {
         self.closed.notify_one();
         self.metrics.close();
     }
 
-    /// Keeps the backend connected for another while, or has its keeper connect it.
+    /// Records a use of the backend. This postpones the idle disconnect, or makes the supervisor
+    /// reconnect.
     pub(crate) fn note_use(&self) {
         if !self.is_used.replace(true) {
             self.used.notify_one();
         }
     }
 
-    /// Whether the backend has been in use since the last call.
+    /// Returns whether the backend has been used since the last call. A backend that has slots now
+    /// also counts as used for the next call.
     pub(crate) fn take_use(&self) -> bool {
         self.is_used.replace(!self.slots.borrow().is_empty())
     }
 
-    /// Waits until the backend is used. Cancel safe.
+    /// Waits until the backend is used. This method is cancel safe.
     pub(crate) async fn next_use(&self) {
         while !self.is_used.get() {
             self.used.notified().await;
@@ -131,26 +140,29 @@ impl PolicyBackend {
         Rc::clone(&self.settings.borrow())
     }
 
-    /// The terms of its slots. They retain nothing where other sidecars cannot ask for an idle hold.
+    /// Returns the configuration for the backend's slots. Retention is disabled if other sidecars
+    /// have no way to request an idle hold.
     pub(crate) fn terms(&self) -> Arc<SlotConfig> {
         let settings = self.settings.borrow();
         if self.health.borrow().can_be_asked() && self.backend.profile.supports_retention {
             return Arc::clone(&settings.terms);
         }
+
         Arc::new(SlotConfig {
             retain: Duration::ZERO,
             ..SlotConfig::clone(&settings.terms)
         })
     }
 
-    /// A caller's error for a call that failed.
+    /// Wraps the error of a backend call, adding a retry delay for the caller.
     pub(crate) fn failure(&self, error: Arc<BackendError>) -> EngineError {
         let retry_after = self.retry_after(&error);
         EngineError::Backend { error, retry_after }
     }
 
-    /// When a caller may retry after this error: after the policy's longest backoff, or later where only a change of
-    /// configuration helps, or minutes have to pass.
+    /// Returns how long a caller should wait before retrying after `error`. This is normally the
+    /// policy's maximum backoff. It is longer if the error needs a configuration change or takes
+    /// minutes to clear.
     pub(crate) fn retry_after(&self, error: &BackendError) -> Duration {
         match error.retry() {
             RetryAdvice::Backoff if error.reason() == Some(reasons::NODE_RESTARTED) => RARELY,

@@ -1,11 +1,12 @@
-//! Counts of the callers and leases that use a slot. Each count belongs to a value and ends with its drop, so that no
-//! path through the engine can count a user out twice or forget it.
+//! Counts the waiters and leases that use a slot. Each user is counted by a guard that decrements
+//! the count on drop, so no code path can decrement it twice or forget to.
 
 use std::{cell::Cell, rc::Rc};
 
 use super::policy_backend::PolicyBackend;
 
-/// The users of one slot. They count for the slot's policy too.
+/// The number of leases and waiters of one slot. Every change also updates the totals of the slot's
+/// policy.
 #[derive(Debug)]
 pub(crate) struct Tally {
     service: Rc<PolicyBackend>,
@@ -13,14 +14,15 @@ pub(crate) struct Tally {
     waiters: Cell<u32>,
 }
 
-/// A waiter of a slot, counted for as long as this value lives.
+/// Counts one waiter of a slot until it is dropped.
 #[derive(Debug)]
-#[must_use = "dropping it counts the waiter out"]
+#[must_use = "dropping the guard stops counting the waiter"]
 pub(crate) struct WaiterCount(Rc<Tally>);
 
-/// A lease or a taken key of a slot, counted for as long as this value lives.
+/// Counts one lease of a slot until it is dropped. A key that a multi-key waiter has already
+/// acquired counts as a lease.
 #[derive(Debug)]
-#[must_use = "dropping it counts the lease out"]
+#[must_use = "dropping the guard stops counting the lease"]
 pub(crate) struct LeaseCount(Rc<Tally>);
 
 impl Tally {
@@ -32,7 +34,7 @@ impl Tally {
         })
     }
 
-    /// The number of leases and taken keys.
+    /// Returns the number of leases, including those held by multi-key waiters.
     pub(crate) fn leases(&self) -> u32 {
         self.leases.get()
     }
@@ -48,9 +50,11 @@ impl Tally {
     pub(crate) fn add_waiter(self: &Rc<Self>) -> WaiterCount {
         self.enter();
         self.waiters.set(self.waiters() + 1);
+
         let service = &self.service;
         service.waiters.set(service.waiters.get() + 1);
         service.metrics.waiters.inc();
+
         WaiterCount(Rc::clone(self))
     }
 
@@ -61,6 +65,8 @@ impl Tally {
         LeaseCount(Rc::clone(self))
     }
 
+    /// Counts the slot as active if it is getting its first user. Must be called before the user is
+    /// added.
     fn enter(&self) {
         if self.is_unused() {
             let active = &self.service.active;
@@ -68,6 +74,8 @@ impl Tally {
         }
     }
 
+    /// Stops counting the slot as active if its last user is gone. Must be called after the user is
+    /// removed.
     fn left(&self) {
         if self.is_unused() {
             let active = &self.service.active;
@@ -80,9 +88,11 @@ impl Drop for WaiterCount {
     fn drop(&mut self) {
         let tally = &self.0;
         tally.waiters.set(tally.waiters() - 1);
+
         let service = &tally.service;
         service.waiters.set(service.waiters.get() - 1);
         service.metrics.waiters.dec();
+
         tally.left();
     }
 }

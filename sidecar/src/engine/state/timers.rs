@@ -1,4 +1,4 @@
-//! Everything that is due at an instant, in order.
+//! The engine's timers, ordered by when they are due.
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -7,26 +7,27 @@ use pawl_lock::{Instant, PolicyName, slot::WaiterId};
 use super::mailbox::Wakeups;
 use crate::engine::SlotId;
 
-/// Work that is due at an instant.
+/// What to do when a timer fires.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) enum Due {
-    /// A slot's tick.
+    /// Send a tick to a slot.
     Slot(SlotId),
-    /// The renewal of the keys that a waiter has taken while it waits for others.
+    /// Renew the keys that a multi-key waiter has acquired so far.
     Taken(WaiterId),
-    /// The end of the grace that a policy's old backend has.
+    /// Revoke the leases that remain on the old backend of a policy.
     Switch(PolicyName),
-    /// The end of the grace that leases have in a drain.
+    /// End the leases that remain after the grace period of the drain.
     Drain,
-    /// The end of the time that backends have to confirm releases in a drain.
+    /// Stop waiting for the backends to confirm releases, and finish the drain.
     Stop,
 }
 
-/// The engine's timers. Its task sleeps until the first of them.
+/// The pending timers. The driver sleeps until the earliest one is due.
 #[derive(Debug)]
 pub(crate) struct Timers {
     due: BTreeSet<(Instant, Due)>,
-    /// The end of that sleep. It stays when its timer is cancelled, so that most new timers need not wake the task.
+    /// When the driver's current sleep ends. Cancelling a timer leaves this unchanged, so most new
+    /// timers are later than it and do not have to wake the driver.
     pub(crate) alarm: Option<Instant>,
     bell: Arc<Wakeups>,
 }
@@ -45,7 +46,7 @@ impl Timers {
         self.due.insert((at, due));
     }
 
-    /// Wakes the engine's task if it would sleep beyond `at`.
+    /// Wakes the driver if it would otherwise sleep past `at`.
     pub(crate) fn wake_by(&self, at: Instant) {
         if self.alarm.is_none_or(|alarm| at < alarm) {
             self.bell.engine.wake();
@@ -56,12 +57,12 @@ impl Timers {
         self.due.remove(&(at, due));
     }
 
-    /// The instant of the first timer.
+    /// Returns when the earliest timer is due.
     pub(crate) fn next(&self) -> Option<Instant> {
         self.due.first().map(|(at, _)| *at)
     }
 
-    /// Takes the first timer whose instant has passed at `now`.
+    /// Removes and returns the earliest timer if it is due at `now`.
     pub(crate) fn take_due(&mut self, now: Instant) -> Option<Due> {
         if self.next()? > now {
             return None;

@@ -1,4 +1,5 @@
-//! The callers that wait for a lease: a small record each, not a task.
+//! The table of callers that are waiting for a lease. Each waiter is a small record rather than a
+//! task.
 
 use std::{rc::Rc, task::Waker, time::Duration};
 
@@ -11,10 +12,10 @@ use pawl_lock::{
 use super::{lease_table::LeasedKey, policy_backend::PolicyBackend, slot_usage::WaiterCount};
 use crate::engine::{EngineError, IdMap, LeaseInfo, SlotId};
 
-/// The answer that a caller gets.
+/// The result that the caller of an acquire receives.
 pub(crate) type Outcome = Result<LeaseInfo, EngineError>;
 
-/// A caller, from its acquire until it has taken the answer.
+/// A caller of an acquire. The record exists until the caller takes the result or leaves.
 #[derive(Debug)]
 pub(crate) struct Waiter {
     pub(crate) service: Rc<PolicyBackend>,
@@ -26,24 +27,28 @@ pub(crate) struct Waiter {
     pub(crate) started: Instant,
     pub(crate) wait_until: Instant,
     pub(crate) max_hold: Duration,
-    /// The slot that it waits at, and the number that the slot knows it by.
+    /// The slot of the key that the waiter is currently waiting for.
     pub(crate) at: SlotId,
+    /// The id under which that slot knows the waiter. A multi-key waiter gets a new one for each
+    /// key.
     pub(crate) queued_as: WaiterId,
-    /// Set while the slot has it, in its queue or in a call.
+    /// Set until the slot grants or refuses the waiter, or the waiter leaves.
     pub(crate) queued: Option<WaiterCount>,
-    /// Of several keys, those before and after the one that it waits for.
+    /// The other keys, if the waiter requested more than one.
     pub(crate) several: Option<Box<Several>>,
     pub(crate) progress: Progress,
 }
 
-/// Of a waiter for several keys, those before and after the one that it waits for.
+/// The keys of a multi-key waiter, except the one that it is currently waiting for.
 #[derive(Debug, Default)]
 pub(crate) struct Several {
-    /// Still to be taken, the next one last.
+    /// The keys that are still to be acquired, in reverse order.
     pub(crate) rest: Vec<Key>,
+    /// The keys that have been granted so far.
     pub(crate) taken: Vec<LeasedKey>,
 }
 
+/// Whether the result of an acquire is available yet.
 #[derive(Debug)]
 pub(crate) enum Progress {
     Waiting(Waker),
@@ -51,7 +56,7 @@ pub(crate) enum Progress {
 }
 
 impl Waiter {
-    /// The waiter as its slot receives it.
+    /// Builds the request that is sent to the waiter's slot.
     pub(crate) fn for_slot(&self, may_retain: bool) -> NewWaiter {
         NewWaiter {
             waiter: self.queued_as,
@@ -60,7 +65,8 @@ impl Waiter {
             wait_until: self.wait_until,
             renew: self.renew,
             max_hold: self.max_hold,
-            // Taken keys have no idle limit while the waiter waits for the others.
+            // Keys that are already acquired must not hit the idle limit while the waiter waits for
+            // the rest.
             is_attached: self.attached || self.several.is_some(),
             owner: self.owner.clone(),
             may_retain,
@@ -72,11 +78,11 @@ impl Waiter {
     }
 }
 
-/// Every waiter of the engine.
+/// All waiters of the engine.
 #[derive(Debug, Default)]
 pub(crate) struct Waiters {
     all: IdMap<WaiterId, Waiter>,
-    /// Of a waiter for several keys that waits for a later one: its number at that slot to its own.
+    /// Maps the id that a multi-key waiter has at the slot of a later key to its original id.
     aliases: IdMap<WaiterId, WaiterId>,
     last_waiter: u64,
 }
@@ -86,13 +92,13 @@ impl Waiters {
         self.all.len()
     }
 
-    /// A number that was not used before.
+    /// Allocates a new waiter id.
     pub(crate) const fn next_waiter(&mut self) -> WaiterId {
         self.last_waiter += 1;
         WaiterId(self.last_waiter)
     }
 
-    /// Enters a waiter under the number that its first slot knows it by.
+    /// Inserts a waiter under the id that it has at its first slot, and returns that id.
     pub(crate) fn insert(&mut self, waiter: Waiter) -> WaiterId {
         let id = waiter.queued_as;
         self.all.insert(id, waiter);
@@ -111,7 +117,7 @@ impl Waiters {
         self.all.remove(&id)
     }
 
-    /// Moves a waiter for several keys to the slot of its next key, under a new number there.
+    /// Moves a multi-key waiter to the slot of its next key, and gives it a new id for that slot.
     pub(crate) fn move_to(&mut self, id: WaiterId, slot: SlotId) {
         let alias = self.next_waiter();
         if let Some(waiter) = self.all.get_mut(&id) {
@@ -121,7 +127,8 @@ impl Waiters {
         }
     }
 
-    /// The waiter that a slot knows by this number. The slot has answered it, so its alias is dropped.
+    /// Returns the original id of the waiter that a slot knows as `queued_as`. Call this once the
+    /// slot has granted or refused the waiter, because it removes the alias.
     pub(crate) fn answered(&mut self, queued_as: WaiterId) -> WaiterId {
         if self.aliases.is_empty() {
             return queued_as;
@@ -129,7 +136,8 @@ impl Waiters {
         self.aliases.remove(&queued_as).unwrap_or(queued_as)
     }
 
-    /// Takes a waiter out of its slot's queue. Nothing if it is in none.
+    /// Marks a waiter as no longer queued, and returns its slot, its id at that slot and its guard.
+    /// Returns `None` if the waiter is not queued.
     pub(crate) fn stop_waiting(&mut self, id: WaiterId) -> Option<(SlotId, WaiterId, WaiterCount)> {
         let waiter = self.all.get_mut(&id)?;
         let queued = waiter.queued.take()?;
@@ -137,32 +145,36 @@ impl Waiters {
         Some((waiter.at, waiter.queued_as, queued))
     }
 
-    /// Sets the answer, counts a refusal, and wakes the caller.
+    /// Stores the result of a waiter and wakes its caller. An error is also counted in the metrics.
     pub(crate) fn finish(&mut self, id: WaiterId, outcome: Outcome) {
         let Some(waiter) = self.all.get_mut(&id) else {
             return;
         };
+
         if let Err(error) = &outcome {
             waiter.service.metrics.refused(error.category());
         }
+
         let done = Progress::Done(Box::new(outcome));
         if let Progress::Waiting(waker) = std::mem::replace(&mut waiter.progress, done) {
             waker.wake();
         }
     }
 
-    /// Takes the answer, once: the waiter is removed with it.
+    /// Removes a finished waiter and returns its result. Returns `None` if the waiter is still
+    /// waiting or has already been removed.
     pub(crate) fn take_outcome(&mut self, id: WaiterId) -> Option<Outcome> {
         if self.all.get(&id)?.is_waiting() {
             return None;
         }
+
         match self.all.remove(&id)?.progress {
             Progress::Done(outcome) => Some(*outcome),
             Progress::Waiting(_) => None,
         }
     }
 
-    /// Sets the waker that [`Waiters::finish`] wakes.
+    /// Sets the waker that [`Self::finish`] wakes.
     pub(crate) fn set_waker(&mut self, id: WaiterId, waker: &Waker) {
         if let Some(waiter) = self.all.get_mut(&id)
             && let Progress::Waiting(known) = &mut waiter.progress
@@ -171,20 +183,23 @@ impl Waiters {
         }
     }
 
-    /// The waiters without an answer, of a service or all, the newest first.
+    /// Returns the waiters that have no result yet, newest first. If `only` is set, the list is
+    /// limited to the waiters of that backend.
     pub(crate) fn waiting(&self, of: Option<&Rc<PolicyBackend>>) -> Vec<WaiterId> {
         let is_of = |waiter: &Waiter| {
             waiter.is_waiting() && of.is_none_or(|service| Rc::ptr_eq(service, &waiter.service))
         };
-        let all = self.all.iter();
-        let mut waiting: Vec<WaiterId> = all
+
+        let mut waiting: Vec<WaiterId> = self
+            .all
+            .iter()
             .filter_map(|(id, waiter)| is_of(waiter).then_some(*id))
             .collect();
         waiting.sort_unstable_by(|a, b| b.cmp(a));
         waiting
     }
 
-    /// The memory that is used, for tests that look for growth.
+    /// Returns the sizes of all collections, for tests that check for leaks.
     #[cfg(test)]
     pub(crate) fn sizes(&self) -> Vec<usize> {
         vec![self.all.capacity(), self.aliases.capacity()]

@@ -1,4 +1,4 @@
-//! The test bench of the engine.
+//! The harness for the engine's tests.
 
 use std::{
     cell::Cell,
@@ -42,23 +42,23 @@ use crate::{
     policy,
 };
 
-/// The backend's answer to a call.
+/// How the scripted backend responds to a call.
 #[derive(Clone, Debug, Default)]
 pub(super) enum Answer {
-    /// By the memory backend.
+    /// Forward the call to the memory backend.
     #[default]
     Pass,
-    /// No answer, and no effect.
+    /// Never respond. The call has no effect.
     Silence,
-    /// The answer of the memory backend, after the gate opens.
+    /// Forward the call once the gate is open.
     Late(Arc<Gate>),
-    /// No answer, but the call has its effect.
+    /// Forward the call, but never deliver its response.
     Swallow,
-    /// An error, and no effect.
+    /// Return an error. The call has no effect.
     Fail(ErrorCategory, CallOutcome),
 }
 
-/// Holds answers back until it is opened.
+/// Blocks calls until it is opened.
 #[derive(Debug, Default)]
 pub(super) struct Gate {
     open: AtomicBool,
@@ -78,17 +78,17 @@ impl Gate {
     }
 }
 
-/// The behaviour of the backend, which all sidecars of a bench share.
+/// Controls how the backend of one sidecar responds, and counts its calls.
 #[derive(Debug, Default)]
 pub(super) struct Script {
     answers: Mutex<BTreeMap<&'static str, Answer>>,
     calls: [AtomicU64; Operation::ALL.len()],
-    /// The findings of a check.
+    /// The findings that health checks return.
     pub(super) findings: Mutex<Vec<Finding>>,
 }
 
 impl Script {
-    /// Sets the answer to calls of this kind.
+    /// Sets how the backend responds to calls of one operation.
     pub(super) fn set(&self, operation: Operation, answer: Answer) {
         self.answers
             .lock()
@@ -96,24 +96,26 @@ impl Script {
             .insert(operation.as_str(), answer);
     }
 
-    /// Sets the answer to all calls.
+    /// Sets how the backend responds to all calls.
     pub(super) fn set_all(&self, answer: &Answer) {
         for operation in Operation::ALL {
             self.set(operation, answer.clone());
         }
     }
 
-    /// How many calls of this kind there were.
+    /// Returns the number of calls of an operation so far.
     pub(super) fn calls(&self, operation: Operation) -> u64 {
         self.calls[operation as usize].load(Ordering::Relaxed)
     }
 
+    /// Counts a call, and runs or fails it as the script says.
     async fn play<T>(
         &self,
         operation: Operation,
         call: impl Future<Output = Result<T, BackendError>>,
     ) -> Result<T, BackendError> {
         self.calls[operation as usize].fetch_add(1, Ordering::Relaxed);
+
         let answer = self
             .answers
             .lock()
@@ -138,6 +140,7 @@ impl Script {
     }
 }
 
+/// A memory backend whose calls go through a [`BackendScript`].
 struct Scripted {
     script: Arc<Script>,
     memory: Arc<Memory>,
@@ -148,41 +151,49 @@ impl Backend for Scripted {
     fn profile(&self) -> BackendProfile {
         self.memory.profile()
     }
+
     async fn acquire(&self, request: &AcquireRequest) -> Result<AcquireResponse, BackendError> {
         self.script
             .play(Operation::Acquire, self.memory.acquire(request))
             .await
     }
+
     async fn renew(&self, request: &RenewRequest) -> Result<RenewResponse, BackendError> {
         self.script
             .play(Operation::Renew, self.memory.renew(request))
             .await
     }
+
     async fn release(&self, request: &ReleaseRequest) -> Result<ReleaseResponse, BackendError> {
         self.script
             .play(Operation::Release, self.memory.release(request))
             .await
     }
+
     async fn abandon(&self, request: &AbandonRequest) -> Result<AbandonResponse, BackendError> {
         self.script
             .play(Operation::Abandon, self.memory.abandon(request))
             .await
     }
+
     async fn inspect(&self, key: &Key) -> Result<KeyInspection, BackendError> {
         self.script
             .play(Operation::Inspect, self.memory.inspect(key))
             .await
     }
+
     async fn fence(&self, key: &Key, token: FencingToken) -> Result<FenceResult, BackendError> {
         self.script
             .play(Operation::Fence, self.memory.fence(key, token))
             .await
     }
+
     async fn mark(&self, key: &Key, new: Option<NewMark>) -> Result<Option<Mark>, BackendError> {
         self.script
             .play(Operation::Mark, self.memory.mark(key, new))
             .await
     }
+
     async fn check(&self) -> Result<Vec<Finding>, BackendError> {
         let findings = self.script.findings.lock().unwrap().clone();
         self.script
@@ -190,6 +201,7 @@ impl Backend for Scripted {
             .await?;
         Ok(findings)
     }
+
     fn run(
         self: Arc<Self>,
         events: Arc<dyn EventHandler>,
@@ -198,17 +210,19 @@ impl Backend for Scripted {
     }
 }
 
+/// Opens scripted memory backends, and refuses all other kinds.
 #[derive(Debug)]
 struct TestOpener {
     store: Rc<Store>,
     script: Arc<Script>,
 }
 
+/// The store that all sidecars of a test share. The wrapper exists to implement `Debug`.
 struct Store(MemoryStore);
 
 impl std::fmt::Debug for Store {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("Store")
+        f.write_str("SharedStore")
     }
 }
 
@@ -227,7 +241,8 @@ impl Opener for TestOpener {
     }
 }
 
-/// A sidecar's engine with everything that a test needs. Clones share it.
+/// The engine of one sidecar, with everything that a test needs to drive it. Clones share the same
+/// engine.
 #[derive(Clone)]
 pub(super) struct Bench {
     pub(super) engine: Engine,
@@ -240,7 +255,7 @@ pub(super) struct Bench {
     ending: Rc<Cell<ShutdownOptions>>,
 }
 
-/// A policy from its spec in YAML.
+/// Builds the settings of a policy from its spec in YAML.
 pub(super) fn settings(name: &str, spec: &str) -> PolicySettings {
     let text = format!(
         "apiVersion: pawl.dev/v1alpha1\nkind: LockPolicy\nmetadata: {{name: {name}}}\nspec: {spec}"
@@ -252,7 +267,7 @@ pub(super) fn key(text: &str) -> Key {
     Key::try_new(text).unwrap()
 }
 
-/// An ask that waits this long.
+/// Returns the options for an acquire that waits up to `seconds`.
 pub(super) fn wait(seconds: u64) -> AcquireOptions {
     AcquireOptions {
         wait: Some(Duration::from_secs(seconds)),
@@ -260,7 +275,7 @@ pub(super) fn wait(seconds: u64) -> AcquireOptions {
     }
 }
 
-/// Polls once; the answer if it is there.
+/// Polls a future once, and returns its output if it is ready.
 pub(super) fn now<F: Future + Unpin>(future: &mut F) -> Option<F::Output> {
     match Pin::new(future).poll(&mut Context::from_waker(Waker::noop())) {
         Poll::Ready(output) => Some(output),
@@ -268,15 +283,15 @@ pub(super) fn now<F: Future + Unpin>(future: &mut F) -> Option<F::Output> {
     }
 }
 
-/// Runs every task until nothing more happens without the clock. All tasks are on this thread and none does any I/O, so
-/// a bounded number of turns is enough.
+/// Lets all tasks run until they can make no more progress without the clock advancing. They all
+/// run on this thread and do no I/O, so a fixed number of yields is enough.
 pub(super) async fn turns() {
     for _ in 0..100 {
         tokio::task::yield_now().await;
     }
 }
 
-/// Runs a test on a bench whose engine runs beside it, with one policy `p`.
+/// Runs a test against a running engine that has one policy, named `p`, with the given spec.
 pub(super) fn on_bench<T: Future<Output = ()>>(spec: &str, test: impl FnOnce(Bench) -> T) {
     let bench = Bench::new(Limits::default());
     bench.apply(vec![settings("p", spec)]);
@@ -290,7 +305,7 @@ impl Bench {
         Self::with(limits, clock, Rc::new(hand), store)
     }
 
-    /// Another sidecar on the same store and clock.
+    /// Creates a second sidecar that shares the store and the clock with this one.
     pub(super) fn another(&self) -> Self {
         let clock = self.engine.clock().clone();
         Self::with(
@@ -302,7 +317,8 @@ impl Bench {
     }
 
     fn with(limits: Limits, clock: Clock, hand: Rc<ManualClockHandle>, store: Rc<Store>) -> Self {
-        let (script, registry) = (Arc::new(Script::default()), Registry::new());
+        let script = Arc::new(Script::default());
+        let registry = Registry::new();
         let readiness = Readiness::new();
         let engine = Engine::new(Config {
             clock,
@@ -315,6 +331,7 @@ impl Bench {
             metrics: Metrics::register(&registry).unwrap(),
             readiness: readiness.clone(),
         });
+
         Self {
             engine,
             script,
@@ -327,11 +344,13 @@ impl Bench {
         }
     }
 
+    /// Starts the engine on a new runtime, and runs a test against it.
     pub(super) fn run<T: Future<Output = ()>>(&self, test: impl FnOnce(Self) -> T) {
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()
             .build()
             .unwrap();
+
         runtime.block_on(LocalSet::new().run_until(async {
             let engine = self.start();
             turns().await;
@@ -340,13 +359,15 @@ impl Bench {
         }));
     }
 
-    /// Starts the engine's task.
+    /// Spawns the engine's driver.
     pub(super) fn start(&self) -> tokio::task::JoinHandle<Result<(), EngineFailure>> {
-        let (engine, drain, ending) = (self.engine.clone(), self.drain.signal(), self.ending.get());
+        let engine = self.engine.clone();
+        let drain = self.drain.signal();
+        let ending = self.ending.get();
         tokio::task::spawn_local(async move { engine.run(drain, ending).await })
     }
 
-    /// Sets how the engine ends. Call it before the engine is started.
+    /// Sets how the engine shuts down. Must be called before [`Self::start`].
     pub(super) fn set_ending(&self, grace: Duration, on_term: OnTerm) {
         self.ending.set(ShutdownOptions::new(grace, on_term));
     }
@@ -376,23 +397,25 @@ impl Bench {
         self.engine.begin(&self.policy(), keys, ask)
     }
 
-    /// A lease that is granted at once.
+    /// Acquires a key with the default options, and expects an immediate grant.
     pub(super) fn grant(&self, name: &str) -> LeaseInfo {
         self.try_now(name, AcquireOptions::default()).unwrap()
     }
 
-    /// The answer to an ask that is answered at once.
+    /// Acquires a key, and expects the result to be available on the first poll.
     pub(super) fn try_now(
         &self,
         name: &str,
         ask: AcquireOptions,
     ) -> Result<LeaseInfo, EngineError> {
-        now(&mut self.begin(name, ask)?).expect("the answer is there at the first poll")
+        now(&mut self.begin(name, ask)?).expect("the result should be ready on the first poll")
     }
 
-    /// Moves the clock in steps that are small against every timer of a test, and runs the tasks after each.
+    /// Advances the clock in steps that are shorter than the timers of the tests, and runs all
+    /// tasks after each step.
     pub(super) async fn pass(&self, time: Duration) {
         const STEP: Duration = Duration::from_millis(50);
+
         let mut left = time;
         while !left.is_zero() {
             let step = left.min(STEP);
@@ -406,12 +429,12 @@ impl Bench {
         self.pass(Duration::from_secs(seconds)).await;
     }
 
-    /// Moves the clock in one step without running any task, as a suspend does.
+    /// Advances the clock in one step without running any task, as if the process were suspended.
     pub(super) fn leap(&self, time: Duration) {
         self.hand.advance(time);
     }
 
-    /// How many holders the key has at the backend.
+    /// Returns the number of holders that a key has at the backend.
     pub(super) async fn holders(&self, name: &str) -> usize {
         let scope = settings("p", "{backend: {memory: {}}}").backend.scope;
         let inspection = self
@@ -424,7 +447,7 @@ impl Bench {
         inspection.holders.len()
     }
 
-    /// The lines of a metric.
+    /// Returns the lines of the metrics output that start with `name`.
     pub(super) fn metric(&self, name: &str) -> Vec<String> {
         let text = TextEncoder::new()
             .encode_to_string(&self.registry.gather())
@@ -437,7 +460,7 @@ impl Bench {
         self.engine.status().status()
     }
 
-    /// How many slots there are.
+    /// Returns the number of slots in the engine.
     pub(super) fn slots(&self) -> usize {
         self.engine.state().slots.len()
     }

@@ -1,5 +1,5 @@
-//! Policies that are edited, removed and restored at random while callers wait. A refused caller must get no grant, and
-//! every count must be right after each step.
+//! A property test that edits, removes and restores a policy at random while callers are waiting. A
+//! refused caller must never get a grant, and all counters must be correct after every step.
 
 use std::time::Duration;
 
@@ -11,13 +11,15 @@ use crate::engine::{AcquireOptions, LeaseInfo, WaiterHandle};
 
 const SPECS: [&str; 4] = [
     "{backend: {memory: {}}, lease: {ttl: 10s}}",
-    // Other times, another limit, another backend.
+    // Variants with different ttls and limits, a different backend, and a different queue order.
     "{backend: {memory: {}}, lease: {ttl: 3s, maxTtl: 40s}, keys: {maxWaiters: 5}}",
     "{backend: {memory: {}}, lease: {ttl: 10s}, keys: {prefix: elsewhere}}",
     "{backend: {memory: {}}, lease: {ttl: 10s, retain: 0s}, acquire: {order: Any}}",
 ];
+
 const KEYS: [&str; 3] = ["a", "b", "c"];
 
+/// One step of a generated scenario. Indexes of callers wrap around.
 #[derive(Clone, Debug)]
 enum Step {
     Ask {
@@ -27,11 +29,13 @@ enum Step {
         ttl: u64,
         wait: u64,
     },
-    /// A waiting caller leaves.
+    /// Cancel the waiter with this index.
     Leave(usize),
+    /// Release the lease with this index.
     Release(usize),
-    /// The policy gets this spec, or is removed.
+    /// Apply the spec with this index, or remove the policy.
     Apply(Option<usize>),
+    /// Advance the clock by this many milliseconds.
     Pass(u64),
 }
 
@@ -50,6 +54,7 @@ fn step() -> impl Strategy<Value = Step> {
         ttl,
         wait,
     });
+
     prop_oneof![
         6 => ask,
         1 => any::<usize>().prop_map(Step::Leave),
@@ -59,7 +64,7 @@ fn step() -> impl Strategy<Value = Step> {
     ]
 }
 
-/// The callers of a run.
+/// The callers of one scenario.
 #[derive(Default)]
 struct Callers {
     waiting: Vec<WaiterHandle>,
@@ -67,7 +72,7 @@ struct Callers {
 }
 
 impl Callers {
-    /// Takes the answers that have arrived, and returns the number of grants.
+    /// Collects the results that are ready, and returns the number of new grants.
     fn collect(&mut self) -> usize {
         let before = self.granted.len();
         let granted = &mut self.granted;
@@ -100,6 +105,7 @@ impl Callers {
                     },
                     ..AcquireOptions::default()
                 };
+
                 if bench.engine.policy("p").is_err() {
                     return;
                 }
@@ -128,17 +134,18 @@ impl Callers {
                         .into_iter()
                         .collect(),
                 );
+
                 let is_serving = bench.status()["policies"][0]["state"] == "Serving";
                 if before == "Serving" && !is_serving {
                     assert_eq!(self.collect(), 0, "granted by a policy that is gone");
-                    assert!(self.waiting.is_empty(), "everybody was answered");
+                    assert!(self.waiting.is_empty(), "every waiter should have failed");
                 }
             }
             Step::Pass(_) => {}
         }
     }
 
-    /// Checks that every count matches the state.
+    /// Asserts that all counters and gauges match the actual state.
     fn check(&self, bench: &Bench) {
         let shown = |metric: &str| -> usize {
             let lines = bench.metric(metric);
@@ -146,8 +153,9 @@ impl Callers {
             counts.map(|count| count.parse::<usize>().unwrap()).sum()
         };
         assert_eq!(shown("pawl_lock_waiters"), self.waiting.len());
+
         let state = bench.engine.state();
-        assert_eq!(shown("pawl_locks_held"), state.slots.held());
+        assert_eq!(shown("pawl_locks_held"), state.slots.holder_count());
         for policy in state.policies.values() {
             let Some(service) = policy.service() else {
                 continue;
@@ -177,6 +185,7 @@ proptest! {
                 callers.collect();
                 callers.check(&bench);
             }
+
             callers.waiting.clear();
             for granted in callers.granted.drain(..) {
                 bench.engine.give_up(&granted.lease_id);
@@ -189,8 +198,8 @@ proptest! {
     }
 }
 
-/// The first case that the property found: a shared waiter behind an exclusive one was served as soon as that one had
-/// left the queue.
+/// A regression found by the property test: a shared waiter behind an exclusive one was granted as
+/// soon as the removal of the policy took the exclusive waiter out of the queue.
 #[test]
 fn a_waiter_behind_another_is_not_served_by_a_removed_policy() {
     on_bench(SPECS[0], async |bench| {
@@ -203,9 +212,11 @@ fn a_waiter_behind_another_is_not_served_by_a_removed_policy() {
         let held = bench.try_now("a", ask(LockMode::Shared, 10)).unwrap();
         let mut first = bench.begin("a", ask(LockMode::Exclusive, 10)).unwrap();
         let mut second = bench.begin("a", ask(LockMode::Shared, 10)).unwrap();
+
         bench.apply(vec![]);
         assert!(now(&mut first).unwrap().is_err());
         assert!(now(&mut second).unwrap().is_err());
+
         bench.apply(vec![settings("p", SPECS[0])]);
         assert!(bench.engine.lease(&held.lease_id).is_ok());
         bench.grant("b");

@@ -1,4 +1,4 @@
-//! A backend that is silent, failing or slow, and a process that was suspended.
+//! Tests with a backend that is unresponsive, failing or slow, and with a suspended process.
 
 use std::{sync::Arc, time::Duration};
 
@@ -19,22 +19,25 @@ const SPEC: &str = "{backend: {memory: {}}, lease: {ttl: 3s, retain: 0s}}";
 fn a_call_without_an_answer_grants_nothing_and_is_compensated() {
     on_bench(SPEC, async |bench| {
         bench.script.set(Operation::Acquire, Answer::Swallow);
+
         let mut asked = bench.begin("a", AcquireOptions::default()).unwrap();
         bench.pass(Duration::from_millis(1_100)).await;
         let Some(Err(EngineError::Backend { error, .. })) = now(&mut asked) else {
-            panic!("an answer that did not come in time is an error");
+            panic!("the acquire should have timed out");
         };
         assert_eq!(
             (error.category(), error.outcome()),
             (ErrorCategory::Timeout, CallOutcome::Unknown)
         );
+
         bench.pass_secs(1).await;
         assert!(bench.script.calls(Operation::Abandon) > 0);
         assert_eq!(
             bench.holders("a").await,
             0,
-            "the hold that nobody knew of is gone"
+            "the hold of the timed-out call was removed"
         );
+
         bench.script.set(Operation::Acquire, Answer::Pass);
         bench.grant("a");
     });
@@ -45,11 +48,13 @@ fn a_silent_backend_loses_the_lease_at_its_deadline_and_not_later() {
     on_bench(SPEC, async |bench| {
         let granted = bench.grant("a");
         bench.script.set_all(&Answer::Silence);
+
         let left = granted.deadline.remaining(bench.engine.clock().now());
         bench
             .pass(left.saturating_sub(Duration::from_millis(1)))
             .await;
         assert!(bench.engine.lease(&granted.lease_id).is_ok());
+
         bench.leap(Duration::from_millis(1));
         let lost = bench.engine.lease(&granted.lease_id);
         assert!(
@@ -61,11 +66,13 @@ fn a_silent_backend_loses_the_lease_at_its_deadline_and_not_later() {
             ),
             "{lost:?}"
         );
+
         let released = bench.engine.release(&granted.lease_id, false).await;
         assert!(
             matches!(released, Err(EngineError::Lost { .. })),
-            "the caller must know"
+            "the release must report the loss"
         );
+
         let losses = bench.metric("pawl_leases_lost_total");
         let expired = r#"pawl_leases_lost_total{backend="memory",policy="p",reason="expired"} 1"#;
         assert!(losses.iter().any(|line| line == expired), "{losses:?}");
@@ -78,7 +85,9 @@ fn a_suspended_process_answers_lost_first() {
         let renewed = bench.grant("a").lease_id;
         let released = bench.grant("b").lease_id;
         let looked_at = bench.grant("c").lease_id;
+
         bench.leap(Duration::from_hours(1));
+
         let is_lost = |error| {
             matches!(
                 error,
@@ -90,10 +99,11 @@ fn a_suspended_process_answers_lost_first() {
         assert!(is_lost(bench.engine.renew(&renewed, None).await.map(drop)));
         assert!(is_lost(bench.engine.release(&released, false).await));
         assert!(is_lost(bench.engine.lease(&looked_at).map(drop)));
+
         turns().await;
         assert!(
             is_lost(bench.engine.lease(&looked_at).map(drop)),
-            "and never held again"
+            "the lease stays lost"
         );
     });
 }
@@ -103,6 +113,7 @@ fn a_grant_that_is_fetched_too_late_is_no_grant() {
     on_bench(SPEC, async |bench| {
         let mut asked = bench.begin("a", AcquireOptions::default()).unwrap();
         bench.leap(Duration::from_hours(1));
+
         let answer = now(&mut asked).unwrap();
         assert!(
             matches!(answer, Err(EngineError::LostWhileAcquiring { .. })),
@@ -116,11 +127,13 @@ fn a_failing_backend_is_logged_once_and_retried_with_a_backoff_until_it_recovers
     on_bench(SPEC, async |bench| {
         let down = Answer::Fail(ErrorCategory::Connection, CallOutcome::NotApplied);
         bench.script.set_all(&down);
+
         let failed = bench.try_now("a", AcquireOptions::default()).unwrap_err();
         let EngineError::Backend { retry_after, .. } = &failed else {
             panic!("{failed}");
         };
         assert_eq!(*retry_after, Duration::from_secs(2));
+
         let before = bench.script.calls(Operation::Check);
         bench.pass_secs(2).await;
         let condition = |index: usize| bench.status()["policies"][0]["conditions"][index].clone();
@@ -132,14 +145,18 @@ fn a_failing_backend_is_logged_once_and_retried_with_a_backoff_until_it_recovers
         assert_eq!(condition(0)["status"], "True");
         assert!(
             bench.readiness.is_ready(),
-            "a backend that is down makes no pod unready"
+            "the pod stays ready while its backend is down"
         );
+
         for _ in 0..100 {
             let _ = bench.try_now("a", AcquireOptions::default());
         }
         bench.pass_secs(60).await;
         let checks = bench.script.calls(Operation::Check) - before;
-        assert!((3..=62).contains(&checks), "{checks} looks in a minute");
+        assert!(
+            (3..=62).contains(&checks),
+            "{checks} health checks in a minute"
+        );
 
         bench.script.set_all(&Answer::Pass);
         bench.grant("a");
@@ -147,7 +164,7 @@ fn a_failing_backend_is_logged_once_and_retried_with_a_backoff_until_it_recovers
         assert_eq!(
             condition(1)["status"],
             "True",
-            "a call that works asks for a look"
+            "a successful call triggers a health check"
         );
     });
 }
@@ -166,15 +183,18 @@ fn a_slow_answer_reaches_the_caller_that_waits_for_it() {
                 .acquire(&policy, super::bench::key("a"), wait(1))
                 .await
         });
+
         turns().await;
         assert!(!caller.is_finished());
+
         gate.open();
         let granted = caller.await.unwrap().unwrap();
         assert_eq!(granted.grants.len(), 1);
     });
 }
 
-/// More calls than one turn polls, after a stall that is longer than their timeout.
+/// The process stalls for longer than the call timeout, with more calls in flight than the driver
+/// polls in one iteration.
 #[test]
 fn an_answer_that_is_there_at_the_timeout_counts() {
     on_bench(SPEC, async |bench| {
@@ -189,11 +209,15 @@ fn an_answer_that_is_there_at_the_timeout_counts() {
         };
         let waiters: Vec<_> = (0..300).map(begin).collect();
         turns().await;
+
         gate.open();
         bench.leap(Duration::from_millis(1_100));
         turns().await;
+
         for mut waiter in waiters {
-            now(&mut waiter).expect("it is answered").unwrap();
+            now(&mut waiter)
+                .expect("the result should be ready")
+                .unwrap();
         }
     });
 }

@@ -1,4 +1,4 @@
-//! The life of one lease.
+//! Tests of the lifecycle of a lease.
 
 use std::time::Duration;
 
@@ -23,13 +23,15 @@ fn a_free_key_is_granted_at_the_first_poll_and_a_repeated_one_without_the_backen
         let first = bench.grant("a");
         assert_eq!(first.grants[0].key, key("a"));
         assert_eq!(first.ttl.as_millis(), 3_000);
+
         let released = now(&mut Box::pin(bench.engine.release(&first.lease_id, false)));
         assert!(matches!(released, Some(Ok(()))), "{released:?}");
         assert_eq!(
             bench.holders("a").await,
             0,
-            "a key that is used once goes back"
+            "a key that is used only once is not retained"
         );
+
         let second = bench.grant("a");
         assert!(second.grants[0].token > first.grants[0].token);
         bench.engine.release(&second.lease_id, false).await.unwrap();
@@ -37,6 +39,7 @@ fn a_free_key_is_granted_at_the_first_poll_and_a_repeated_one_without_the_backen
             let lease = bench.grant("a").lease_id;
             bench.engine.release(&lease, false).await.unwrap();
         }
+
         let calls = [Operation::Acquire, Operation::Release].map(|call| bench.script.calls(call));
         assert_eq!(calls, [2, 1], "the second hold is retained");
     });
@@ -50,9 +53,11 @@ fn no_hold_is_retained_without_notifications() {
         is_fatal: false,
         message: String::new(),
     });
+
     bench.apply(vec![settings("p", SPEC)]);
     bench.run(async |bench| {
         turns().await;
+
         for _ in 0..3 {
             let lease = bench.grant("a").lease_id;
             bench.engine.release(&lease, false).await.unwrap();
@@ -67,13 +72,16 @@ fn a_held_key_is_refused_to_a_try_and_handed_to_the_waiter_on_release() {
         let first = bench.grant("a");
         let refused = bench.try_now("a", AcquireOptions::default()).unwrap_err();
         assert!(matches!(refused, EngineError::Held { .. }), "{refused}");
+
         let mut waiter = bench.begin("a", wait(5)).unwrap();
         assert!(now(&mut waiter).is_none());
         assert_eq!(waiter.ahead(), Some(0));
+
         bench.pass_secs(1).await;
         bench.engine.release(&first.lease_id, false).await.unwrap();
         let second = waiter.await.unwrap();
         assert!(second.grants[0].token > first.grants[0].token);
+
         let waited = bench.metric("pawl_lock_acquire_seconds_sum");
         assert!(waited[0].ends_with(" 1"), "{waited:?}");
     });
@@ -84,18 +92,20 @@ fn a_wait_that_times_out_gets_the_holder() {
     on_bench(SPEC, async |bench| {
         let _held = bench.grant("a");
         let mut waiter = bench.begin("a", wait(2)).unwrap();
+
         bench.pass(Duration::from_millis(1_900)).await;
         assert!(now(&mut waiter).is_none());
+
         bench.pass(Duration::from_millis(200)).await;
         let Some(Err(EngineError::Held { key: held, .. })) = now(&mut waiter) else {
-            panic!("the wait is not over");
+            panic!("the wait should have timed out");
         };
         assert_eq!(held, key("a"));
         assert_eq!(waiter_count(&bench), 0);
     });
 }
 
-fn waiter_count(bench: &super::bench::Bench) -> u64 {
+fn waiter_count(bench: &Bench) -> u64 {
     bench.engine.overview(&bench.policy()).waiter_count
 }
 
@@ -108,14 +118,16 @@ fn an_auto_renewed_lease_lives_on_and_a_manual_one_does_not() {
             ..AcquireOptions::default()
         };
         let manual = bench.try_now("manual", manual).unwrap();
+
         bench.pass_secs(2).await;
         let info = bench.engine.renew(&manual.lease_id, None).await.unwrap();
-        // The hold may have been renewed up to a tenth of a second before.
+        // The last renewal of the hold may be up to 100 ms old.
         assert!(
             info.deadline.remaining(bench.engine.clock().now()) > Duration::from_millis(2_800),
             "{:?}",
             info.deadline
         );
+
         bench.pass_secs(4).await;
         assert!(bench.engine.lease(&auto.lease_id).is_ok());
         let lost = bench.engine.lease(&manual.lease_id).unwrap_err();
@@ -130,6 +142,7 @@ fn an_auto_renewed_lease_lives_on_and_a_manual_one_does_not() {
 fn a_renewal_takes_a_new_ttl_within_the_policys_bounds() {
     on_bench(SPEC, async |bench| {
         let lease = bench.grant("a").lease_id;
+
         let info = bench
             .engine
             .renew(&lease, Some(Duration::from_secs(9)))
@@ -141,6 +154,7 @@ fn a_renewal_takes_a_new_ttl_within_the_policys_bounds() {
             "{:?}",
             info.deadline
         );
+
         for seconds in [0, 10] {
             let refused = bench
                 .engine
@@ -161,6 +175,7 @@ fn a_renewal_that_fails_leaves_the_lease_to_its_deadline() {
         let lease = bench.grant("a").lease_id;
         let down = Answer::Fail(ErrorCategory::Connection, CallOutcome::NotApplied);
         bench.script.set(Operation::Renew, down);
+
         let failed = bench
             .engine
             .renew(&lease, Some(Duration::from_secs(9)))
@@ -178,6 +193,7 @@ fn renewals_under_way_are_bounded() {
     on_bench(SPEC, async |bench| {
         let lease = bench.grant("a").lease_id;
         bench.script.set(Operation::Renew, Answer::Silence);
+
         let longer = Some(Duration::from_secs(9));
         let mut renewals: Vec<_> = (0..64)
             .map(|_| Box::pin(bench.engine.renew(&lease, longer)))
@@ -185,6 +201,7 @@ fn renewals_under_way_are_bounded() {
         for renewal in &mut renewals {
             assert!(now(renewal).is_none());
         }
+
         let refused = now(&mut Box::pin(bench.engine.renew(&lease, longer)));
         assert!(
             matches!(
@@ -199,7 +216,7 @@ fn renewals_under_way_are_bounded() {
     });
 }
 
-/// The limit counts renewals by the owner, not keys.
+/// The limit counts the owner's renewal requests, not the keys that they cover.
 #[test]
 fn a_lease_over_many_keys_may_have_several_renewals_under_way() {
     on_bench(SPEC, async |bench| {
@@ -209,6 +226,7 @@ fn a_lease_over_many_keys_may_have_several_renewals_under_way() {
             .begin_several(&names, AcquireOptions::default())
             .unwrap());
         let lease = lease.unwrap().unwrap().lease_id;
+
         bench.script.set(Operation::Renew, Answer::Silence);
         let longer = Some(Duration::from_secs(9));
         for _ in 0..3 {
@@ -222,6 +240,7 @@ fn the_end_of_a_lease_is_remembered() {
     on_bench(SPEC, async |bench| {
         let lease = bench.grant("a").lease_id;
         bench.engine.release(&lease, false).await.unwrap();
+
         let twice = bench.engine.release(&lease, false).await;
         assert!(matches!(twice, Err(EngineError::Released)), "{twice:?}");
         assert!(matches!(
@@ -236,6 +255,7 @@ fn the_end_of_a_lease_is_remembered() {
             bench.engine.subscribe(&lease),
             Err(EngineError::Released)
         ));
+
         let forged = LeaseId::random();
         assert!(matches!(
             bench.engine.lease(&forged),
@@ -253,11 +273,13 @@ fn events_show_renewals_uncertainty_and_loss_and_then_end() {
     on_bench(SPEC, async |bench| {
         let lease = bench.grant("a").lease_id;
         let mut events = bench.engine.subscribe(&lease).unwrap();
+
         bench.pass(Duration::from_millis(1_200)).await;
         assert!(matches!(
             now(&mut Box::pin(events.next())),
             Some(Some(LeaseEvent::Renewed { .. }))
         ));
+
         bench.script.set_all(&Answer::Fail(
             ErrorCategory::Connection,
             CallOutcome::NotApplied,
@@ -268,6 +290,7 @@ fn events_show_renewals_uncertainty_and_loss_and_then_end() {
             Some(Some(LeaseEvent::Uncertain { .. }))
         ));
         assert!(bench.engine.lease(&lease).unwrap().is_uncertain);
+
         bench.pass_secs(3).await;
         let lost = events.next().await;
         assert!(matches!(lost, Some(LeaseEvent::Lost { .. })), "{lost:?}");
@@ -280,6 +303,7 @@ fn a_release_is_the_last_event() {
     on_bench(SPEC, async |bench| {
         let lease = bench.grant("a").lease_id;
         let mut events = bench.engine.subscribe(&lease).unwrap();
+
         bench.engine.give_up(&lease);
         assert_eq!(events.next().await, Some(LeaseEvent::Released));
         assert_eq!(events.next().await, None);
@@ -294,6 +318,7 @@ fn an_idle_lease_ends_unless_a_stream_is_open() {
         let attached = bench.grant("attached").lease_id;
         let guard = bench.engine.attach(&attached).unwrap();
         let second = bench.engine.attach(&attached).unwrap();
+
         bench.pass_secs(8).await;
         let lost = bench.engine.lease(&idle);
         assert!(
@@ -305,12 +330,14 @@ fn an_idle_lease_ends_unless_a_stream_is_open() {
             ),
             "{lost:?}"
         );
+
         drop(guard);
         bench.pass_secs(8).await;
         drop(second);
         bench.pass_secs(1).await;
-        let state = bench.engine.state().leases.contains(&attached);
-        assert!(state, "a stream was open until a second ago");
+        let is_active = bench.engine.state().leases.contains(&attached);
+        assert!(is_active, "a stream was open until a second ago");
+
         bench.pass_secs(7).await;
         let lost = bench.engine.lease(&attached);
         assert!(
@@ -325,7 +352,8 @@ fn an_idle_lease_ends_unless_a_stream_is_open() {
     });
 }
 
-/// Without `idle` and `maxHold`, and with a ttl that allows long steps of the clock.
+/// A policy without `idle` or `maxHold`, whose ttl is long enough to advance the clock in large
+/// steps.
 const UNLIMITED: &str = "{backend: {memory: {}}, lease: {ttl: 1m}}";
 
 async fn pass_mins(bench: &Bench, minutes: u64) {
@@ -335,7 +363,8 @@ async fn pass_mins(bench: &Bench, minutes: u64) {
     }
 }
 
-/// A leader is not deposed, and a lease without any sign of life ends.
+/// By default, a long-running owner such as a leader keeps its lease, but a lease whose owner shows
+/// no activity expires.
 #[test]
 fn only_a_lease_without_a_sign_of_life_ends_after_ten_minutes() {
     on_bench(UNLIMITED, async |bench| {
@@ -349,11 +378,13 @@ fn only_a_lease_without_a_sign_of_life_ends_after_ten_minutes() {
             ..AcquireOptions::default()
         };
         let stream = bench.try_now("stream", ask).unwrap().lease_id;
+
         for _ in 0..4 {
             pass_mins(&bench, 5).await;
-            // A call counts as a sign of life, so the others must not be named.
+            // Any call counts as owner activity, so the other leases must not be queried here.
             bench.engine.lease(&used).unwrap();
         }
+
         for (lease, name) in [(bound, "bound"), (stream, "stream")] {
             let state = bench.engine.lease(&lease);
             assert!(state.is_ok(), "{name}: {state:?}");
@@ -377,8 +408,10 @@ fn a_lease_with_a_max_hold_of_its_own_has_no_idle_limit_by_default() {
             ..AcquireOptions::default()
         };
         let lease = bench.try_now("a", ask).unwrap().lease_id;
+
         pass_mins(&bench, 19).await;
         assert!(bench.engine.state().leases.contains(&lease));
+
         pass_mins(&bench, 2).await;
         assert_eq!(loss(&bench, &lease), Some(LossReason::MaxHold));
     });
@@ -393,6 +426,7 @@ fn a_look_at_the_events_does_not_end_the_attachment_of_the_acquiring_stream() {
             ..AcquireOptions::default()
         };
         let stream = bench.try_now("a", ask).unwrap().lease_id;
+
         drop(bench.engine.attach(&stream).unwrap());
         bench.pass_secs(10).await;
         assert!(bench.engine.lease(&stream).is_ok());
@@ -409,7 +443,9 @@ fn shared_leases_live_side_by_side_and_keep_an_exclusive_one_out() {
         let first = bench.try_now("a", shared.clone()).unwrap();
         let second = bench.try_now("a", shared).unwrap();
         assert_ne!(first.grants[0].token, second.grants[0].token);
+
         assert!(bench.try_now("a", AcquireOptions::default()).is_err());
+
         let info = bench
             .engine
             .inspect(&bench.policy(), &key("a"))
@@ -429,6 +465,7 @@ fn shared_leases_live_side_by_side_and_keep_an_exclusive_one_out() {
 fn a_release_is_sent_before_it_is_answered() {
     on_bench(SPEC, async |bench| {
         let lease = bench.grant("a").lease_id;
+
         bench.engine.release(&lease, false).await.unwrap();
         assert_eq!(bench.script.calls(Operation::Release), 1);
     });
@@ -444,6 +481,7 @@ fn a_confirmed_release_waits_for_the_backend() {
                 .script
                 .set(Operation::Release, Answer::Late(gate.clone()));
             let lease = bench.grant("a").lease_id;
+
             let mut release = Box::pin(bench.engine.release(&lease, true));
             assert!(now(&mut release).is_none());
             turns().await;
@@ -452,6 +490,7 @@ fn a_confirmed_release_waits_for_the_backend() {
                 bench.engine.lease(&lease),
                 Err(EngineError::Released)
             ));
+
             gate.open();
             release.await.unwrap();
             assert_eq!(bench.holders("a").await, 0);
@@ -467,17 +506,24 @@ fn a_release_that_is_unconfirmed_can_be_asked_about_until_it_is() {
             ErrorCategory::Connection,
             CallOutcome::Unknown,
         ));
+
         let unconfirmed = bench.engine.release(&lease, true).await;
         assert!(
             matches!(unconfirmed, Err(EngineError::Unconfirmed { .. })),
             "{unconfirmed:?}"
         );
+
         let engine = bench.engine.clone();
         let mut again = Box::pin(async move { engine.release(&lease, true).await });
-        assert!(now(&mut again).is_none(), "it waits for the next answer");
+        assert!(
+            now(&mut again).is_none(),
+            "the retry waits for the next response"
+        );
+
         bench.script.set_all(&Answer::Pass);
         bench.pass_secs(1).await;
         again.await.unwrap();
+
         bench.engine.release(&lease, true).await.unwrap();
         let plain = bench.engine.release(&lease, false).await;
         assert!(matches!(plain, Err(EngineError::Released)), "{plain:?}");
@@ -493,14 +539,19 @@ fn leases_of_processes_that_ended_with_a_restart_end_after_their_ttl() {
         let connection = Connected::default();
         bench.engine.delivered(&open, &connection);
         let used = bench.grant("used").lease_id;
+
         bench.pass_secs(3).await;
         let restarted = bench.engine.clock().now();
         bench.pass_secs(1).await;
         let new = bench.grant("new").lease_id;
         bench.engine.lease(&used).unwrap();
         bench.engine.owners_began(restarted);
+
         bench.pass_secs(3).await;
-        assert!(bench.engine.state().leases.contains(&dead), "it had a ttl");
+        assert!(
+            bench.engine.state().leases.contains(&dead),
+            "the ttl has not passed yet"
+        );
         bench.pass_secs(2).await;
         let alive = [dead, open, used, new].map(|id| bench.engine.state().leases.contains(&id));
         assert_eq!(alive, [false, true, true, true]);
@@ -514,6 +565,7 @@ fn a_fence_knows_the_newest_token() {
         let old = bench.grant("a");
         bench.engine.release(&old.lease_id, false).await.unwrap();
         let new = bench.grant("a");
+
         let fence = async |token| bench.engine.fence(&policy, &key("a"), token).await.unwrap();
         assert_eq!(fence(new.grants[0].token).await, FenceResult::Newest);
         assert_eq!(fence(new.grants[0].token).await, FenceResult::Newest);
@@ -522,6 +574,7 @@ fn a_fence_knows_the_newest_token() {
             fence(old.grants[0].token).await,
             FenceResult::Stale { highest }
         );
+
         let rejections = bench.metric("pawl_fence_rejections_total");
         assert_eq!(
             rejections,

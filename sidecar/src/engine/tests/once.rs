@@ -1,4 +1,4 @@
-//! Runs that happen once, and keys that stay closed for their `minHold`.
+//! Tests of `once` runs and of `minHold`.
 
 use std::{pin::pin, sync::Arc, time::Duration};
 
@@ -18,6 +18,7 @@ use crate::{
 const SPEC: &str = "{backend: {memory: {}}, lease: {ttl: 10s, retain: 60s}}";
 const PATIENCE: Duration = Duration::from_secs(10);
 
+/// Returns the options for a run that waits up to `seconds`, and whose mark lasts 20 s.
 fn once(seconds: u64) -> AcquireOptions {
     AcquireOptions {
         keep: Some(Duration::from_secs(20)),
@@ -32,6 +33,7 @@ fn min_hold(seconds: u64) -> AcquireOptions {
     }
 }
 
+/// Starts a second sidecar on the same store.
 fn beside(one: &Bench, spec: &str) -> (Bench, tokio::task::AbortHandle) {
     let two = one.another();
     two.apply(vec![settings("p", spec)]);
@@ -39,6 +41,7 @@ fn beside(one: &Bench, spec: &str) -> (Bench, tokio::task::AbortHandle) {
     (two, task)
 }
 
+/// Returns whether a try-lock finds the key held.
 async fn is_held(bench: &Bench, name: &str) -> bool {
     let mut asked = bench.begin(name, AcquireOptions::default()).unwrap();
     bench.pass(Duration::from_millis(100)).await;
@@ -53,6 +56,7 @@ fn waiters_here_and_elsewhere_find_the_run_done_until_its_mark_ends() {
     on_bench(SPEC, async |one| {
         let (two, _task) = beside(&one, SPEC);
         turns().await;
+
         let run = one.try_now("a", once(0)).unwrap();
         assert!(matches!(
             one.try_now("a", once(0)),
@@ -61,14 +65,16 @@ fn waiters_here_and_elsewhere_find_the_run_done_until_its_mark_ends() {
         let mut waiters = [&one, &two, &one].map(|at| at.begin("a", once(9)).unwrap());
         assert!(waiters.iter_mut().all(|waiter| now(waiter).is_none()));
         assert_eq!(waiters[2].ahead(), Some(1));
+
         one.engine.finish(&run.lease_id).await.unwrap();
         one.engine
             .finish(&run.lease_id)
             .await
             .expect("the call can be repeated");
+
         let answers = futures::future::join_all(waiters);
         let answers = timeout(PATIENCE, answers).await;
-        for answer in answers.expect("no waiter needs the clock") {
+        for answer in answers.expect("all waiters finish without the clock advancing") {
             let token = run.grants[0].token;
             assert!(matches!(answer, Err(EngineError::Done { mark, .. }) if mark.token == token));
         }
@@ -87,8 +93,10 @@ fn waiters_here_and_elsewhere_find_the_run_done_until_its_mark_ends() {
             Err(EngineError::NotOnce)
         ));
         two.engine.release(&plain.lease_id, false).await.unwrap();
+
         one.pass_secs(19).await;
-        // A write on a stale record is repeated after a pause.
+        // The backend retries a write to a stale record after a delay, so the result is not
+        // immediate.
         let again = one.begin("a", once(0)).unwrap();
         timeout(PATIENCE, again).await.unwrap().unwrap();
     });
@@ -100,11 +108,13 @@ fn a_run_that_is_released_or_lost_is_free_again() {
         let failed = bench.try_now("a", once(0)).unwrap().lease_id;
         let mut next = bench.begin("a", once(9)).unwrap();
         assert!(now(&mut next).is_none());
+
         bench.engine.release(&failed, true).await.unwrap();
         assert!(matches!(
             bench.engine.finish(&failed).await,
             Err(EngineError::Released)
         ));
+
         let lost = next.await.unwrap().lease_id;
         bench.leap(Duration::from_secs(11));
         assert!(matches!(
@@ -121,6 +131,7 @@ fn a_mark_that_arrives_after_its_lease_ended_is_not_written_under_the_next_runne
         let first = bench.try_now("a", once(0)).unwrap().lease_id;
         let mut next = bench.begin("a", once(9)).unwrap();
         assert!(now(&mut next).is_none());
+
         let gate = Arc::new(Gate::default());
         bench
             .script
@@ -128,9 +139,11 @@ fn a_mark_that_arrives_after_its_lease_ended_is_not_written_under_the_next_runne
         let mut finish = pin!(bench.engine.finish(&first));
         assert!(now(&mut finish).is_none());
         bench.script.set(Operation::Mark, Answer::Pass);
-        // The stream of the first runner closes.
+
+        // Simulate that the first runner's stream closes.
         bench.engine.give_up(&first);
         let second = next.await.unwrap().lease_id;
+
         gate.open();
         let reason = LossReason::NotOwner;
         assert!(matches!(finish.await, Err(EngineError::Lost { reason: why }) if why == reason));
@@ -145,6 +158,7 @@ fn a_mark_is_repeated_until_it_is_answered_or_the_deadline_is_near() {
         bench.script.set(Operation::Mark, Answer::Swallow);
         let engine = bench.engine.clone();
         let mut finish = tokio::task::spawn_local(async move { engine.finish(&run).await });
+
         bench.pass_secs(5).await;
         assert!(now(&mut finish).is_none());
         bench.pass_secs(8).await;
@@ -170,9 +184,11 @@ fn a_caller_that_leaves_or_cannot_read_the_mark_keeps_no_lease() {
             bench.try_now("a", once(0)),
             Err(EngineError::Backend { .. })
         ));
+
         let mut left = bench.begin("b", once(9)).unwrap();
         assert!(now(&mut left).is_none());
         assert_eq!(bench.holders("b").await, 1);
+
         drop(left);
         turns().await;
         assert_eq!(bench.holders("a").await + bench.holders("b").await, 0);
@@ -186,6 +202,7 @@ fn marks_are_bounded_until_they_end() {
         async |bench| {
             let run = bench.try_now("a", once(0)).unwrap();
             bench.engine.finish(&run.lease_id).await.unwrap();
+
             let limit = Limit::MaxMarks;
             assert!(
                 matches!(bench.try_now("b", once(0)), Err(EngineError::Limit { limit: at, .. }) if at == limit)
@@ -194,6 +211,7 @@ fn marks_are_bounded_until_they_end() {
                 bench.try_now("a", once(0)),
                 Err(EngineError::Done { .. })
             ));
+
             bench.leap(Duration::from_secs(20));
             bench.try_now("b", once(0)).unwrap();
         },
@@ -211,6 +229,7 @@ fn times_and_modes_that_do_not_fit_are_refused() {
             let refused = bench.begin("a", options);
             assert!(matches!(refused, Err(EngineError::Invalid { field, .. }) if field == wrong));
         }
+
         for options in [once(0), min_hold(1)] {
             let mode = LockMode::Shared;
             let refused = bench.begin("a", AcquireOptions { mode, ..options });
@@ -225,10 +244,12 @@ fn a_key_stays_closed_for_its_min_hold_also_for_local_waiters() {
         let job = bench.try_now("a", min_hold(15)).unwrap();
         assert_eq!(job.ttl.as_duration(), Duration::from_secs(15));
         let mut next = bench.begin("a", wait(30)).unwrap();
+
         bench.pass_secs(7).await;
         bench.engine.release(&job.lease_id, false).await.unwrap();
         bench.pass_secs(8).await;
         assert!(now(&mut next).is_none());
+
         bench.pass(Duration::from_millis(100)).await;
         now(&mut next).unwrap().unwrap();
     });
@@ -242,6 +263,7 @@ fn the_min_hold_of_a_policy_outlasts_its_sidecar_and_no_lock_delay_follows() {
         let job = two.grant("a").lease_id;
         two.engine.release(&job, false).await.unwrap();
         task.abort();
+
         one.pass_secs(3).await;
         assert!(is_held(&one, "a").await);
         one.pass_secs(1).await;
@@ -250,7 +272,7 @@ fn the_min_hold_of_a_policy_outlasts_its_sidecar_and_no_lock_delay_follows() {
         drop(one.begin("b", AcquireOptions::default()).unwrap());
         assert!(
             !is_held(&one, "b").await,
-            "a grant that nobody took closes nothing"
+            "minHold does not apply to a grant that was never taken"
         );
     });
 }
@@ -261,8 +283,10 @@ fn a_release_that_fails_does_not_end_the_min_hold() {
         let job = bench.try_now("a", min_hold(4)).unwrap().lease_id;
         let failure = Answer::Fail(ErrorCategory::Connection, CallOutcome::Unknown);
         bench.script.set(Operation::Release, failure);
+
         bench.engine.release(&job, false).await.unwrap();
         assert!(is_held(&bench, "a").await);
+
         bench.pass(Duration::from_millis(3_900)).await;
         assert_eq!(bench.holders("a").await, 1);
         bench.pass(Duration::from_millis(100)).await;
@@ -284,9 +308,11 @@ fn the_min_hold_of_a_reused_hold_outlasts_the_death_of_its_sidecar() {
                 },
             )
             .unwrap();
+
         bench.pass_secs(2).await;
         bench.engine.release(&first, false).await.unwrap();
         let _job = next.await.unwrap();
+
         bench.script.set_all(&Answer::Silence);
         bench.leap(Duration::from_millis(9_990));
         assert_eq!(bench.holders("a").await, 1);
@@ -308,6 +334,7 @@ fn a_waiter_whose_time_ends_within_the_min_hold_finds_the_run_done() {
             .unwrap();
         let mut waiter = bench.begin("a", once(2)).unwrap();
         assert!(now(&mut waiter).is_none());
+
         bench.engine.finish(&run.lease_id).await.unwrap();
         bench.pass_secs(3).await;
         assert!(matches!(

@@ -1,4 +1,4 @@
-//! Leases over several keys: all or none.
+//! Tests of multi-key leases, which are granted either all of their keys or none.
 
 use std::time::Duration;
 
@@ -16,6 +16,7 @@ fn all_keys_come_under_one_id_in_the_order_of_their_bytes() {
             .begin_several(&["b", "a/1", "a"], AcquireOptions::default())
             .unwrap());
         let granted = granted.unwrap().unwrap();
+
         let keys: Vec<&str> = granted
             .grants
             .iter()
@@ -28,11 +29,13 @@ fn all_keys_come_under_one_id_in_the_order_of_their_bytes() {
                 "{name} is held"
             );
         }
+
         bench.pass_secs(10).await;
         assert_eq!(
             bench.engine.lease(&granted.lease_id).unwrap().grants,
             granted.grants
         );
+
         bench.engine.release(&granted.lease_id, true).await.unwrap();
         assert_eq!(bench.slots(), 0);
     });
@@ -42,6 +45,7 @@ fn all_keys_come_under_one_id_in_the_order_of_their_bytes() {
 fn no_key_is_kept_when_one_is_refused() {
     on_bench(SPEC, async |bench| {
         let _b = bench.grant("b");
+
         let refused = now(&mut bench
             .begin_several(&["c", "a", "b"], AcquireOptions::default())
             .unwrap());
@@ -49,6 +53,7 @@ fn no_key_is_kept_when_one_is_refused() {
             panic!("{refused:?}");
         };
         assert_eq!(held, key("b"));
+
         turns().await;
         assert_eq!(bench.holders("a").await, 0);
         bench.grant("a");
@@ -63,14 +68,16 @@ fn a_caller_that_leaves_half_way_keeps_nothing() {
         let mut half = bench.begin_several(&["a", "b", "c"], wait(10)).unwrap();
         assert!(now(&mut half).is_none());
         assert_eq!(bench.holders("a").await, 1);
+
         drop(half);
         turns().await;
         assert_eq!(bench.holders("a").await, 0);
+
         bench.engine.release(&b.lease_id, false).await.unwrap();
         turns().await;
         assert_eq!(bench.slots(), 0);
         let state = bench.engine.state();
-        assert_eq!(state.slots.held(), 0);
+        assert_eq!(state.slots.holder_count(), 0);
         assert!(state.waiters.is_empty());
     });
 }
@@ -81,10 +88,12 @@ fn the_wait_is_one_budget_for_all_keys() {
         let a = bench.grant("a");
         let _b = bench.grant("b");
         let mut asked = bench.begin_several(&["a", "b"], wait(2)).unwrap();
+
         bench.pass(Duration::from_millis(1_500)).await;
         bench.engine.release(&a.lease_id, false).await.unwrap();
         bench.pass(Duration::from_millis(400)).await;
-        assert!(now(&mut asked).is_none(), "waits for b");
+        assert!(now(&mut asked).is_none(), "the acquire is waiting for b");
+
         bench.pass(Duration::from_millis(200)).await;
         assert!(matches!(
             now(&mut asked),
@@ -102,12 +111,15 @@ fn taken_keys_are_renewed_for_an_owner_that_renews_manually() {
             ..wait(20)
         };
         let mut asked = bench.begin_several(&["a", "b"], ask).unwrap();
+
         bench.pass_secs(10).await;
         assert!(now(&mut asked).is_none());
+
         bench.engine.release(&b.lease_id, false).await.unwrap();
         let granted = now(&mut asked).unwrap().unwrap();
         let left = granted.deadline.remaining(bench.engine.clock().now());
         assert!(left > Duration::from_millis(1_900), "{left:?}");
+
         bench.pass_secs(4).await;
         let lost = bench.engine.lease(&granted.lease_id);
         assert!(
@@ -130,6 +142,8 @@ fn the_loss_of_one_key_is_the_loss_of_all() {
             .unwrap());
         let granted = granted.unwrap().unwrap();
         let mut events = bench.engine.subscribe(&granted.lease_id).unwrap();
+
+        // Revoke the second key directly in its slot.
         let part = {
             let state = bench.engine.state();
             let lease = state.leases.get(&granted.lease_id).unwrap();
@@ -144,6 +158,7 @@ fn the_loss_of_one_key_is_the_loss_of_all() {
             state.slots.push(part.slot, revoke);
             state.settle(now);
         }
+
         assert_eq!(
             events.next().await,
             Some(LeaseEvent::Lost {
@@ -160,15 +175,17 @@ fn the_loss_of_one_key_is_the_loss_of_all() {
             ),
             "{lost:?}"
         );
-        let held = bench.engine.state().slots.held();
-        assert_eq!(held, 0, "its sibling went with it");
+
+        let held = bench.engine.state().slots.holder_count();
+        assert_eq!(held, 0, "the other key was revoked too");
         for key in ["a", "b"] {
             let refused = bench.try_now(key, AcquireOptions::default());
             assert!(
                 matches!(refused, Err(EngineError::Held { .. })),
-                "the owner was told of 10 s, and has no stream: {refused:?}"
+                "the keys stay closed until the reported expiry: {refused:?}"
             );
         }
+
         bench.pass_secs(10).await;
         bench.grant("a");
         bench.grant("b");
@@ -181,11 +198,13 @@ fn a_removed_policy_ends_an_acquire_that_has_some_keys() {
         let _b = bench.grant("b");
         let mut half = bench.begin_several(&["a", "b"], wait(10)).unwrap();
         assert_eq!(bench.holders("a").await, 1);
+
         bench.apply(vec![]);
         assert!(matches!(
             now(&mut half),
             Some(Err(EngineError::UnknownPolicy { .. }))
         ));
+
         turns().await;
         assert_eq!(bench.holders("a").await, 0);
     });
@@ -200,6 +219,7 @@ fn a_limit_half_way_releases_the_taken_keys() {
             matches!(asked, Some(Err(EngineError::Limit { .. }))),
             "{asked:?}"
         );
+
         turns().await;
         assert_eq!(bench.slots(), 0);
     });
@@ -224,6 +244,7 @@ fn callers_that_name_keys_in_opposite_orders_never_wait_for_each_other() {
                     .unwrap();
             }
         };
+
         let mut callers = tokio::task::JoinSet::new();
         for names in [
             ["a", "b", "c"],
@@ -233,7 +254,8 @@ fn callers_that_name_keys_in_opposite_orders_never_wait_for_each_other() {
         ] {
             callers.spawn_local(caller(bench.clone(), names));
         }
-        // The clock stands still, so a deadlock between the callers would show here.
+
+        // The engine's clock does not advance, so no wait times out and a deadlock would hang here.
         let all = tokio::time::timeout(Duration::from_mins(1), callers.join_all());
         assert!(all.await.is_ok(), "deadlock");
         turns().await;
@@ -258,19 +280,21 @@ fn keys_are_checked_before_any_is_taken() {
                 } => problem,
                 other => panic!("{other}"),
             };
+
             assert_eq!(problem(wrong(&[])), FieldProblem::Empty);
             assert_eq!(problem(wrong(&["a/1", "a/1"])), FieldProblem::Duplicate);
             let many: Vec<String> = (0..=MAX_KEYS).map(|n| format!("a/{n}")).collect();
             let many: Vec<&str> = many.iter().map(String::as_str).collect();
             assert_eq!(
                 problem(wrong(&many)),
-                FieldProblem::TooMany { most: MAX_KEYS }
+                FieldProblem::TooMany { max: MAX_KEYS }
             );
             assert!(matches!(
                 wrong(&["a/1", "b"]),
                 EngineError::KeyNotAllowed { .. }
             ));
             assert_eq!(bench.slots(), 0);
+
             let most = now(&mut bench
                 .begin_several(&many[1..], AcquireOptions::default())
                 .unwrap());

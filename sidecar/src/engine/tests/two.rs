@@ -1,4 +1,4 @@
-//! Two sidecars on one backend.
+//! Tests with multiple sidecars that share one backend.
 
 use std::time::Duration;
 
@@ -14,24 +14,31 @@ fn a_retained_hold_goes_to_the_sidecar_that_wants_it_without_delay() {
         two.apply(vec![settings("p", SPEC)]);
         let beside = two.start();
         turns().await;
+
         let used = one.grant("a").lease_id;
         one.engine.release(&used, false).await.unwrap();
         let first = one.grant("a");
         one.engine.release(&first.lease_id, false).await.unwrap();
-        assert_eq!(one.holders("a").await, 1, "it is retained");
+        assert_eq!(one.holders("a").await, 1, "the hold is retained");
+
         let mut asked = two.begin("a", wait(9)).unwrap();
         turns().await;
-        let granted = now(&mut asked).expect("no time passed").unwrap();
+        let granted = now(&mut asked)
+            .expect("the grant should not need the clock to advance")
+            .unwrap();
         assert!(granted.grants[0].token > first.grants[0].token);
         beside.abort();
     });
 }
 
-/// Uses a key once, and returns whether its hold is kept afterwards.
+/// Acquires and releases a key, and returns whether its hold is retained afterwards.
 async fn is_kept(bench: &Bench, name: &str) -> bool {
     let mut asked = bench.begin(name, wait(9)).unwrap();
     turns().await;
-    let lease = now(&mut asked).expect("no time passed").unwrap().lease_id;
+    let lease = now(&mut asked)
+        .expect("the grant should not need the clock to advance")
+        .unwrap()
+        .lease_id;
     bench.engine.release(&lease, false).await.unwrap();
     turns().await;
     bench.holders(name).await == 1
@@ -44,6 +51,7 @@ fn retention_pauses_while_most_kept_holds_are_wanted_elsewhere() {
         two.apply(vec![settings("p", SPEC)]);
         let beside = two.start();
         turns().await;
+
         let mut kept = Vec::new();
         for number in 0..80 {
             let name = format!("shared/{number}");
@@ -53,11 +61,14 @@ fn retention_pauses_while_most_kept_holds_are_wanted_elsewhere() {
         }
         assert_eq!(kept[..16], [true; 16]);
         let later = kept[16..].iter().filter(|is_kept| **is_kept).count();
-        assert!(later <= 8, "{later} of 64 were kept");
-        // A sample finds the key that no other sidecar uses, and its leases make up for the losses.
+        assert!(later <= 8, "{later} of 64 were retained");
+
+        // An occasional hold is still retained as a sample. On a key that no other sidecar uses,
+        // the reuses of that hold turn retention back on.
         for _ in 0..40 {
             is_kept(&one, "own").await;
         }
+
         for name in ["b", "c", "d"] {
             is_kept(&one, name).await;
             assert!(is_kept(&one, name).await, "{name}");
@@ -73,6 +84,7 @@ fn waiters_of_two_sidecars_are_served_in_the_order_in_which_they_came() {
         two.apply(vec![settings("p", SPEC)]);
         let beside = two.start();
         turns().await;
+
         let mut held = one.grant("a").lease_id;
         let mut holder = &one;
         let mut waiters = Vec::new();
@@ -81,17 +93,21 @@ fn waiters_of_two_sidecars_are_served_in_the_order_in_which_they_came() {
             waiters.push((n, bench, bench.begin("a", wait(50)).unwrap()));
             one.pass(Duration::from_millis(100)).await;
         }
+
         for n in 0..6 {
             holder.engine.release(&held, false).await.unwrap();
             turns().await;
-            let ready = |waiter: &mut (i32, _, crate::engine::WaiterHandle)| {
-                now(&mut waiter.2).map(|granted| (waiter.0, granted.unwrap().lease_id))
+            let ready = |(index, _, waiter): &mut (i32, _, crate::engine::WaiterHandle)| {
+                now(waiter).map(|granted| (*index, granted.unwrap().lease_id))
             };
             let served: Vec<_> = waiters.iter_mut().filter_map(ready).collect();
             assert_eq!(served.len(), 1, "round {n}");
-            assert_eq!(served[0].0, n);
+            let (index, lease_id) = served[0];
+            assert_eq!(index, n);
+
             let (_, bench, _) = waiters.remove(0);
-            (holder, held) = (bench, served[0].1);
+            holder = bench;
+            held = lease_id;
         }
         beside.abort();
     });
@@ -105,18 +121,21 @@ fn a_key_that_another_sidecar_holds_is_shown_as_the_backend_sees_it() {
         let beside = two.start();
         turns().await;
         let granted = one.grant("a");
+
         let policy = two.policy();
         let info = two.engine.inspect(&policy, &key("a")).await.unwrap();
         assert!(!info.is_local);
         assert_eq!(info.holders.len(), 1);
         assert_eq!(info.holders[0].token, Some(granted.grants[0].token));
-        assert!(info.is_confirmed, "its sidecar says so");
+        assert!(info.is_confirmed, "the holder's sidecar confirms the use");
+
         let mut asked = two.begin("a", AcquireOptions::default()).unwrap();
         one.pass(Duration::from_millis(20)).await;
         let Some(Err(EngineError::Held { holder, .. })) = now(&mut asked) else {
-            panic!("it is held");
+            panic!("the key should be held");
         };
         assert_eq!(holder.unwrap().owner.as_str(), "this-pod");
+
         let free = two.engine.inspect(&policy, &key("b")).await.unwrap();
         assert!(free.holders.is_empty());
         beside.abort();
@@ -126,16 +145,19 @@ fn a_key_that_another_sidecar_holds_is_shown_as_the_backend_sees_it() {
 #[test]
 fn a_key_with_waiters_is_confirmed_to_be_in_use() {
     on_bench(SPEC, async |one| {
-        let (two, three) = (one.another(), one.another());
+        let two = one.another();
+        let three = one.another();
         let mut beside = Vec::new();
         for bench in [&two, &three] {
             bench.apply(vec![settings("p", SPEC)]);
             beside.push(bench.start());
         }
         turns().await;
+
         let _granted = one.grant("a");
         let _waiting = two.begin("a", wait(50)).unwrap();
         turns().await;
+
         let policy = three.policy();
         let info = three.engine.inspect(&policy, &key("a")).await.unwrap();
         assert_eq!((info.holders.len(), info.waiters), (1, 1));
@@ -151,6 +173,7 @@ fn a_hold_that_may_be_idle_is_shown_unconfirmed_and_reading_takes_no_lock() {
         two.apply(vec![settings("p", SPEC)]);
         let beside = two.start();
         turns().await;
+
         for is_confirmed in [true, false] {
             let granted = two.grant("a");
             let info = one.engine.inspect(&one.policy(), &key("a")).await.unwrap();
@@ -158,8 +181,9 @@ fn a_hold_that_may_be_idle_is_shown_unconfirmed_and_reading_takes_no_lock() {
             assert_eq!(info.holders[0].token, Some(granted.grants[0].token));
             two.engine.release(&granted.lease_id, false).await.unwrap();
         }
+
         turns().await;
-        assert_eq!(one.holders("a").await, 1, "it is still retained");
+        assert_eq!(one.holders("a").await, 1, "the hold is still retained");
         beside.abort();
     });
 }

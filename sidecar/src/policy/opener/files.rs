@@ -1,5 +1,7 @@
-//! A policy's secret files. Backends read them at each connect, so that they find rotated ones, and notice a change while they cannot
-//! connect.
+//! Access to a policy's secret files.
+//!
+//! Backends read the files each time they connect, so they pick up rotated secrets. While they
+//! cannot connect, they also watch the files for changes.
 
 use std::sync::Arc;
 
@@ -12,7 +14,7 @@ use pawl_lock::PolicyName;
 
 use crate::engine::OpenError;
 
-/// The place of one policy's secrets.
+/// The location of one policy's secret files.
 #[derive(Clone, Debug)]
 pub(super) struct Files {
     dir: Option<SecretDir>,
@@ -26,12 +28,12 @@ pub(super) struct Login {
     pub(super) password: Option<Secret>,
 }
 
-/// The files of a user name and of a password.
+/// The files that contain a user name and a password, in that order.
 pub(super) type LoginFiles = (SecretFile, SecretFile);
 
-/// The login at the server that keeps the locks.
+/// The credentials for the server that stores the locks.
 pub(super) const LOGIN: LoginFiles = (SecretFile::Username, SecretFile::Password);
-/// The login at the Sentinels.
+/// The credentials for the Redis Sentinels.
 pub(super) const SENTINEL_LOGIN: LoginFiles =
     (SecretFile::SentinelUsername, SecretFile::SentinelPassword);
 
@@ -40,7 +42,10 @@ impl Files {
         Self { dir, policy }
     }
 
-    /// Reads the login of a policy; `user` is the user name in the address. Without a user name there is no password.
+    /// Returns a function that reads the policy's current credentials.
+    ///
+    /// `user` is the user name from the server's URL, which applies if the Secret has none. If the
+    /// policy references no Secret, there is no password.
     pub(super) fn login(
         &self,
         files: LoginFiles,
@@ -50,6 +55,7 @@ impl Files {
         let dir = named.map(|_| self.dir()).transpose()?;
         let policy = self.policy.clone();
         let (username_file, password_file) = files;
+
         Ok(move || {
             let Some(dir) = &dir else {
                 return Ok(Login {
@@ -57,6 +63,7 @@ impl Files {
                     password: None,
                 });
             };
+
             let secrets = dir.load(policy.as_str())?;
             let username = secrets.get(username_file);
             Ok(Login {
@@ -68,7 +75,7 @@ impl Files {
         })
     }
 
-    /// The TLS settings of a policy.
+    /// Returns a function that yields the policy's current TLS client configuration.
     pub(super) fn tls(
         &self,
         tls: &Tls,
@@ -81,6 +88,7 @@ impl Files {
             client_cert_secret_ref,
             server_name,
         } = tls;
+
         let needs_files = ca_secret_ref.is_some() || client_cert_secret_ref.is_some();
         let dir = if needs_files {
             self.dir()?
@@ -89,6 +97,7 @@ impl Files {
                 .clone()
                 .unwrap_or_else(|| SecretDir::new("/nonexistent"))
         };
+
         let mut client = ClientTls {
             authorities: match ca_secret_ref {
                 Some(_) => Authorities::File,
@@ -103,18 +112,20 @@ impl Files {
                 message: format!("tls.serverName: {error}"),
             })?;
         }
+
         let policy = self.policy.clone();
         let tls = ReloadingTls::new(client, dir, policy.as_str());
         Ok(move || {
-            // While a pair is half-written, connections are made with the last good one.
+            // While a certificate and its key are only partly updated, keep using the last valid
+            // pair.
             if let Err(error) = tls.refresh() {
-                tracing::warn!(%policy, %error, "the TLS files cannot be used; earlier ones stay in use, if there are any");
+                tracing::warn!(%policy, %error, "failed to load the TLS files; keeping the previous ones, if any");
             }
             Ok(tls.current()?.config())
         })
     }
 
-    /// A value that changes with any of the files.
+    /// Returns a function whose result changes whenever any of the files changes.
     pub(super) fn version(&self) -> impl Fn() -> Option<Fingerprint> + Send + Sync + 'static {
         let Self { dir, policy } = self.clone();
         move || Some(dir.as_ref()?.load(policy.as_str()).ok()?.fingerprint())

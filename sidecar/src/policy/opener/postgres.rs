@@ -1,4 +1,4 @@
-//! The backend of a policy's `postgres`.
+//! Opens the backend for `spec.backend.postgres`.
 
 use std::sync::Arc;
 
@@ -13,7 +13,7 @@ use pawl_lock::{Backend, Owner};
 use super::files::{Files, LOGIN};
 use crate::engine::{BackendConfig, OpenError};
 
-/// Opens a Postgres in either mode.
+/// Opens a Postgres backend in advisory or row mode.
 pub(super) fn open(
     postgres: &pawl_crds::Postgres,
     config: &BackendConfig,
@@ -32,7 +32,8 @@ pub(super) fn open(
         reason: reasons::INVALID,
         message: format!("spec.backend.postgres.{field}: {error}"),
     };
-    // The Secret's user name overrides the one of the address, which is the driver's default.
+
+    // The driver defaults to the user name in the URL. A user name in the Secret overrides it.
     let login = files.login(LOGIN, credentials_secret_ref.as_ref(), None)?;
     let credentials: CredentialsSource = Arc::new(move || {
         let login = login()?;
@@ -41,6 +42,7 @@ pub(super) fn open(
             password: login.password.map(|password| password.expose().to_owned()),
         })
     });
+
     let tls = match tls {
         None => None,
         Some(tls) => {
@@ -49,6 +51,7 @@ pub(super) fn open(
             Some(source)
         }
     };
+
     Ok(Arc::new(Postgres::new(PostgresConfig {
         endpoint: Endpoint::try_new(url).map_err(|error| invalid("url", &error))?,
         mode: match mode {

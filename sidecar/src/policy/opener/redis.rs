@@ -1,4 +1,4 @@
-//! The backend of a policy's `redis`.
+//! Opens the backend for `spec.backend.redis`.
 
 use std::sync::Arc;
 
@@ -18,7 +18,7 @@ use pawl_lock::{
 use super::files::{Files, LOGIN, LoginFiles, SENTINEL_LOGIN};
 use crate::engine::{BackendConfig, OpenError};
 
-/// Opens one Redis.
+/// Opens a Redis backend: standalone, behind Sentinels, or a cluster.
 pub(super) fn open(
     redis: &pawl_crds::Redis,
     config: &BackendConfig,
@@ -34,6 +34,7 @@ pub(super) fn open(
         eviction,
         keep_tokens,
     } = redis;
+
     let (url, sentinel) = match redis.topology() {
         Some(RedisTopology::Standalone(url)) => (url, None),
         Some(RedisTopology::Sentinel(sentinel)) => ("", Some(sentinel_config(sentinel, files)?)),
@@ -46,6 +47,7 @@ pub(super) fn open(
     } else {
         None
     };
+
     let defaults = RedisConfig::new(url);
     let redis = RedisConfig {
         credentials: credentials(files, LOGIN, credentials_secret_ref.as_ref(), user)?,
@@ -56,7 +58,9 @@ pub(super) fn open(
         remember: keep_tokens.map_or(defaults.remember, ApiDuration::as_std),
         ..defaults
     };
-    let (scope, process) = (config.scope.clone(), rand::random());
+
+    let scope = config.scope.clone();
+    let process = rand::random();
     let backend: Result<Arc<dyn Backend>, _> = match cluster {
         Some(cluster) => RedisCluster::new(redis, cluster.nodes.clone(), scope, process)
             .map(|backend| Arc::new(backend) as _),
@@ -80,7 +84,7 @@ fn sentinel_config(sentinel: &RedisSentinel, files: &Files) -> Result<SentinelCo
     })
 }
 
-/// The login of a policy.
+/// Returns a source that reads the credentials from the policy's secret files.
 pub(super) fn credentials(
     files: &Files,
     login: LoginFiles,
@@ -98,7 +102,7 @@ pub(super) fn credentials(
     Ok(source.with_version(files.version()))
 }
 
-/// TLS for connections to Redis.
+/// Returns a source of the TLS configuration for connections to Redis.
 pub(super) fn tls_source(files: &Files, tls: &pawl_crds::Tls) -> Result<TlsSource, OpenError> {
     let configuration = files.tls(tls)?;
     Ok(TlsSource::new(move || {
@@ -106,7 +110,8 @@ pub(super) fn tls_source(files: &Files, tls: &pawl_crds::Tls) -> Result<TlsSourc
     }))
 }
 
-/// The error of a connection that cannot be prepared, before any request to the server.
+/// Builds the error for a connection that could not be set up, so that nothing was sent to the
+/// server.
 fn failure(category: ErrorCategory, error: &dyn std::error::Error) -> Failure {
     Failure::new(category, CallOutcome::NotApplied, error.to_string())
 }
@@ -118,7 +123,8 @@ fn invalid(message: &str) -> OpenError {
     }
 }
 
-/// The URL without its user name, and the user name. The policy's rules exclude a password in the URL.
+/// Splits the user name off a URL, and returns the remaining URL and the name. Policy validation
+/// guarantees that the URL has no password.
 fn without_user(url: &str) -> (String, Option<String>) {
     let parts = url.split_once("://").and_then(|(scheme, rest)| {
         let (user, host) = rest.split_once('@')?;

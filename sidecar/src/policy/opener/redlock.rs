@@ -1,4 +1,4 @@
-//! The backend of a policy's `redlock`.
+//! Opens the backend for `spec.backend.redlock`.
 
 use std::sync::Arc;
 
@@ -13,7 +13,7 @@ use super::{
 };
 use crate::engine::{BackendConfig, OpenError};
 
-/// Opens the nodes.
+/// Opens a Redlock backend over the policy's Redis nodes.
 pub(super) fn open(
     redlock: &pawl_crds::Redlock,
     config: &BackendConfig,
@@ -27,12 +27,14 @@ pub(super) fn open(
         tls,
         keep_tokens,
     } = redlock;
+
     let uses_tls = nodes.iter().any(|node| node.url.starts_with("rediss://"));
     let tls = if uses_tls {
         Some(tls_source(files, &tls.clone().unwrap_or_default())?)
     } else {
         None
     };
+
     let defaults = RedlockConfig::new(nodes.iter().map(|node| node.url.as_str()));
     let redlock = RedlockConfig {
         credentials: credentials(files, LOGIN, credentials_secret_ref.as_ref(), None)?,
@@ -42,8 +44,8 @@ pub(super) fn open(
         remember: keep_tokens.map_or(defaults.remember, ApiDuration::as_std),
         ..defaults
     };
-    let backend = Redlock::new(redlock, config.scope.clone(), rand::random(), clock.clone());
-    backend
+
+    Redlock::new(redlock, config.scope.clone(), rand::random(), clock.clone())
         .map(|backend| Arc::new(backend) as _)
         .map_err(|error| OpenError {
             reason: reasons::INVALID,

@@ -1,4 +1,4 @@
-//! The backends that keep lock records at a server.
+//! Opens the compare-and-swap backends that use a server: etcd, ZooKeeper, Kubernetes and buckets.
 
 use std::{sync::Arc, time::Duration};
 
@@ -29,6 +29,7 @@ pub(super) fn etcd(
         credentials_secret_ref,
         tls,
     } = spec;
+
     let has_tls = endpoints.iter().any(|url| url.starts_with("https://"));
     let opened = Etcd::open(EtcdConfig {
         login: login(files, credentials_secret_ref.as_ref())?,
@@ -37,6 +38,7 @@ pub(super) fn etcd(
         max_ttl: config.max_ttl,
         ..EtcdConfig::new(endpoints.clone(), config.scope.clone(), clock.clone())
     });
+
     Ok(Arc::new(opened.map_err(|url| OpenError {
         reason: reasons::INVALID,
         message: format!("spec.backend.etcd: {url} is not http://host:port or https://host:port"),
@@ -55,6 +57,7 @@ pub(super) fn zookeeper(
         credentials_secret_ref,
         tls,
     } = spec;
+
     Ok(Arc::new(Zookeeper::open(ZookeeperConfig {
         servers: servers.clone(),
         chroot: chroot.clone(),
@@ -95,6 +98,7 @@ pub(super) fn bucket(
         credentials_secret_ref,
         tls,
     } = spec;
+
     Ok(Arc::new(Bucket::open(BucketConfig {
         url: url.clone(),
         endpoint: endpoint.clone(),
@@ -108,6 +112,8 @@ pub(super) fn bucket(
     })))
 }
 
+/// Returns a source of the policy's credentials, which yields `None` if the policy references no
+/// Secret.
 fn login(
     files: &Files,
     named: Option<&SecretRef>,
@@ -117,6 +123,7 @@ fn login(
         BackendError::not_applied(ErrorCategory::Config, message)
             .with_reason(reasons::SECRET_MISSING)
     };
+
     Ok(Arc::new(move || {
         let login = read().map_err(|error| missing(error.to_string()))?;
         match (login.username, login.password) {
@@ -129,6 +136,8 @@ fn login(
     }))
 }
 
+/// Returns a source of the TLS configuration. Without `tls`, it trusts the system's certificate
+/// authorities.
 fn trust(
     files: &Files,
     tls: Option<&Tls>,

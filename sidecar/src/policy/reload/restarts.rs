@@ -1,7 +1,8 @@
-//! Restarts of the application.
+//! Tells the engine when the application has restarted.
 //!
-//! The sidecar renews a lease until its owner releases it, so the key of an application that crashed would be held for as
-//! long as the policy lets a lease be idle. The kubelet knows when containers start, and the operator passes it on.
+//! The sidecar renews a lease until its owner releases it, so a crashed application would keep its
+//! key until the policy's idle limit. The kubelet knows when containers start, and the operator
+//! forwards that time to the sidecar.
 
 use std::time::Duration;
 
@@ -10,14 +11,16 @@ use pawl_lock::Instant;
 
 use crate::engine::Engine;
 
-/// By how much two estimates of the same instant may differ.
+/// How much two estimates of the same instant may differ.
 const TOLERANCE: Duration = Duration::from_millis(100);
 
-/// The application's last restart.
+/// Tracks the application's restarts, so that each is handled once.
 #[derive(Debug)]
 pub(super) struct Restarts {
-    /// The start of the boot clock, as the wall clock showed it when the sidecar started.
+    /// The wall time at which the boot clock started, as estimated when the sidecar started. If a
+    /// later estimate differs, the wall clock has been adjusted.
     boot: WallTime,
+    /// The start time that was last handled.
     last: Option<WallTime>,
 }
 
@@ -29,22 +32,28 @@ impl Restarts {
         }
     }
 
-    /// Tells the engine that the oldest process of the application runs since `started`, in whole seconds of the wall clock.
-    /// If that clock was set since the sidecar started, the instant is unknown, and nothing happens.
+    /// Tells the engine that the application's oldest process started at `started`, a wall time in
+    /// whole seconds.
+    ///
+    /// If the wall clock has been adjusted since the sidecar started, the time cannot be converted
+    /// to the boot clock, and the restart is only logged.
     pub(super) fn note(&mut self, engine: &Engine, started: Option<WallTime>) {
         let Some(started) = started.filter(|started| self.last != Some(*started)) else {
             return;
         };
         self.last = Some(started);
+
         let Some(since) = self.instant(engine.clock(), started) else {
-            tracing::warn!(%started, "the application was restarted, but the clock of this machine was set: its leases end as idle ones");
+            tracing::warn!(%started, "the application was restarted, but the wall clock was adjusted: its leases will end at the idle limit");
             return;
         };
+
         tracing::info!(%started, "the application was restarted: leases of its earlier processes end after their ttl");
         engine.owners_began(since);
     }
 
-    /// The instant of a past time of the wall clock, or a little earlier.
+    /// Converts a past wall time to an instant on the boot clock, erring on the early side. Returns
+    /// `None` if the time is in the future or the wall clock has been adjusted.
     fn instant(&self, clock: &Clock, started: WallTime) -> Option<Instant> {
         let boot = clock.boot();
         let moved = boot.max(self.boot).saturating_since(boot.min(self.boot));
@@ -60,10 +69,13 @@ mod tests {
 
     #[test]
     fn a_restart_counts_neither_in_the_future_nor_after_the_clock_was_set() {
-        let (clock, second) = (Clock::manual().0, Duration::from_secs(1));
+        let clock = Clock::manual().0;
+        let second = Duration::from_secs(1);
         let mut restarts = Restarts::new(&clock);
+
         assert!(restarts.instant(&clock, clock.wall()).is_some());
         assert_eq!(restarts.instant(&clock, clock.wall().plus(second)), None);
+
         restarts.boot = restarts.boot.minus(second);
         assert_eq!(restarts.instant(&clock, clock.wall()), None);
     }

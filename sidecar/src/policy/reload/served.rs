@@ -1,7 +1,8 @@
-//! The place of each served policy's keys. A policy for `Correctness` does not move while leases of it may live.
+//! Tracks where each served policy stores its keys, and prevents a `Correctness` policy from moving
+//! while it may still have leases.
 //!
-//! Other sidecars read the same change at another time. If a policy moved at once, one key could have two holders, one
-//! at each server.
+//! Other sidecars read the same change at a different time. If a policy moved immediately, one key
+//! could have two holders, one at each server (invariant: One backend for each key).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,35 +15,39 @@ use crate::engine::{Applied, PolicyFileError};
 const WITHOUT_OPERATOR: &str =
     "without an operator, take the file away until no sidecar shows the policy in /status";
 
-/// The policies as the engine serves them.
+/// The version of each policy that the engine last accepted.
 #[derive(Debug, Default)]
 pub(super) struct Served {
     policies: BTreeMap<PolicyName, Last>,
-    /// Files whose policy waits until an earlier policy of the same name has ended.
+    /// The files whose policy is waiting for a removed policy with the same name to finish
+    /// draining.
     waiting: BTreeSet<String>,
 }
 
 #[derive(Debug)]
 struct Last {
     policy: Loaded,
-    /// Its file is gone, and its leases may live.
+    /// Whether the policy's file is gone. The policy may still have leases.
     is_removed: bool,
 }
 
 impl Served {
-    /// Whether a policy waits for an earlier one to end.
+    /// Returns whether any policy is waiting for its predecessor to finish draining.
     pub(super) fn is_waiting(&self) -> bool {
         !self.waiting.is_empty()
     }
 
-    /// Forgets removed policies that have no lease, hold or call left.
+    /// Forgets removed policies that no longer have any lease, hold or backend call.
     pub(super) fn forget_ended(&mut self, is_known: impl Fn(&PolicyName) -> bool) {
         self.policies
             .retain(|name, last| !last.is_removed || is_known(name));
     }
 
-    /// Replaces each policy that would move by the policy as it was. If the earlier one was removed already, the new
-    /// one waits. Returns the faults by file. A file that no longer waits counts as changed.
+    /// Undoes forbidden moves in `chosen`, and returns an error for each by file name.
+    ///
+    /// A policy that would move is replaced by its served version. If that version has already been
+    /// removed, the new policy is left out and has to wait. Files that no longer wait are added to
+    /// `changed`.
     pub(super) fn keep_places(
         &mut self,
         chosen: &mut BTreeMap<PolicyName, Loaded>,
@@ -50,6 +55,7 @@ impl Served {
     ) -> BTreeMap<String, PolicyFileError> {
         let mut faults = BTreeMap::new();
         let mut waiting = BTreeSet::new();
+
         chosen.retain(|name, next| {
             let Some(last) = self.policies.get(name) else {
                 return true;
@@ -58,6 +64,7 @@ impl Served {
             if forbidden.is_empty() {
                 return true;
             }
+
             let origin = &next.settings.origin;
             let file = origin.file.clone();
             let fault = PolicyFileError {
@@ -70,6 +77,7 @@ impl Served {
                 message: format!("{}; {WITHOUT_OPERATOR}", forbidden.join("; ")),
             };
             faults.insert(file.clone(), fault);
+
             if last.is_removed {
                 waiting.insert(file);
             } else {
@@ -77,12 +85,13 @@ impl Served {
             }
             !last.is_removed
         });
+
         changed.extend(self.waiting.difference(&waiting).cloned());
         self.waiting = waiting;
         faults
     }
 
-    /// Updates the policies after the engine has applied them.
+    /// Records which policies the engine accepted, and which were removed.
     pub(super) fn note(
         &mut self,
         chosen: BTreeMap<PolicyName, Loaded>,
@@ -91,13 +100,14 @@ impl Served {
         for (name, last) in &mut self.policies {
             last.is_removed = !chosen.contains_key(name);
         }
+
         for (name, policy) in chosen {
             match applied.get(&name) {
                 Some(Applied::Serving | Applied::Switching) => {
                     let is_removed = false;
                     self.policies.insert(name, Last { policy, is_removed });
                 }
-                // It has no open backend.
+                // A refused policy has no open backend, so there is no location to protect.
                 Some(Applied::Refused(_)) => drop(self.policies.remove(&name)),
                 Some(Applied::Kept(_)) | None => {}
             }
@@ -105,14 +115,16 @@ impl Served {
     }
 }
 
-/// The reason why `next` cannot be served after `last`, if there is one.
+/// Returns the reasons why `next` must not replace `last`. The list is empty if the change is
+/// allowed.
 fn forbids(last: &Loaded, next: &Loaded) -> Vec<String> {
     let violations = last.place.forbids(&next.place);
     let mut forbidden: Vec<_> = violations.iter().map(ToString::to_string).collect();
+
     let is_correctness = [last, next]
         .iter()
         .any(|policy| policy.place.purpose == Purpose::Correctness);
-    // The API server refuses a change of it, but a file can be changed.
+    // The API server does not allow a namespace to change, but a file can be edited freely.
     if is_correctness && last.settings.namespace != next.settings.namespace {
         forbidden.push(
             "metadata.namespace: must stay as it is with purpose Correctness, since keys are kept apart by it"

@@ -21,6 +21,7 @@ use crate::{
     policy::Backends,
 };
 
+/// An engine and a temporary policy directory.
 struct Sidecar {
     dir: tempfile::TempDir,
     engine: Engine,
@@ -28,7 +29,7 @@ struct Sidecar {
     registry: Registry,
 }
 
-/// Keeps the locks of every backend in memory, so that leases can be taken without a server.
+/// Opens every backend as a memory backend, so that tests can acquire leases without a server.
 #[derive(Debug)]
 struct InMemory(Backends);
 
@@ -68,9 +69,11 @@ impl Sidecar {
         }
     }
 
+    /// Creates a reloader and applies the directory once.
     fn reloader(&self) -> Reloader {
         let directory = Directory::new(self.dir.path());
-        let (engine, metrics) = (self.engine.clone(), self.metrics.clone());
+        let engine = self.engine.clone();
+        let metrics = self.metrics.clone();
         let mut reloader = Reloader::new(directory, engine, metrics);
         reloader.reload();
         reloader
@@ -84,7 +87,7 @@ impl Sidecar {
         fs::write(self.path(name), text).unwrap();
     }
 
-    /// Each policy's name with the generation that is served.
+    /// Returns the name and the served generation of each policy.
     fn served(&self) -> Vec<(String, i64)> {
         let status = self.engine.status().status();
         let row = |row: &Value| {
@@ -99,6 +102,7 @@ impl Sidecar {
             .collect()
     }
 
+    /// Returns the file name and the reason of each error in `/status`.
     fn faults(&self) -> Vec<(String, String)> {
         let status = self.engine.status().status();
         let row = |row: &Value| {
@@ -179,7 +183,7 @@ fn a_bad_file_keeps_the_last_good_policy_and_is_reported() {
     assert_eq!(
         sidecar.reloads("error"),
         2,
-        "what did not change is not told again"
+        "an unchanged file should not be counted again"
     );
 
     sidecar.write("p.yaml", &memory("p", 3));
@@ -197,6 +201,7 @@ fn of_two_files_with_one_name_the_first_counts() {
     let mut reloader = sidecar.reloader();
     assert_eq!(sidecar.served(), [("p".to_owned(), 1)]);
     assert_eq!(sidecar.faults(), pairs(&[("b.yaml", "Conflict")]));
+
     fs::remove_file(sidecar.path("a.yaml")).unwrap();
     reloader.reload();
     assert_eq!(sidecar.served(), [("p".to_owned(), 2)]);
@@ -206,13 +211,14 @@ fn of_two_files_with_one_name_the_first_counts() {
 #[test]
 fn a_backend_that_cannot_be_opened_is_reported_by_name() {
     let sidecar = Sidecar::new();
-    // The sidecar has no directory of secrets.
+    // Opening this backend fails, because the sidecar has no secrets directory.
     let redis =
         "{backend: {redis: {url: \"redis://redis:6379\", credentialsSecretRef: {name: login}}}}";
     sidecar.write("p.yaml", &memory("p", 1));
     sidecar.write("q.yaml", &policy("q", 1, redis));
     let mut reloader = sidecar.reloader();
     assert_eq!(sidecar.faults(), pairs(&[("q.yaml", "SecretMissing")]));
+
     sidecar.write("p.yaml", &policy("p", 2, redis));
     reloader.reload();
     let row = sidecar.engine.status().status()["policies"][0].clone();
@@ -231,17 +237,24 @@ fn a_missing_directory_changes_nothing() {
     let sidecar = Sidecar::new();
     sidecar.write("p.yaml", &memory("p", 1));
     let mut reloader = sidecar.reloader();
+
     let away = sidecar.dir.path().with_extension("away");
     fs::rename(sidecar.dir.path(), &away).unwrap();
     reloader.reload();
     assert_eq!(sidecar.served().len(), 1);
+
     fs::rename(&away, sidecar.dir.path()).unwrap();
     fs::remove_file(sidecar.path("p.yaml")).unwrap();
     reloader.reload();
-    assert_eq!(sidecar.served(), [], "an empty directory is a word");
+    assert_eq!(
+        sidecar.served(),
+        [],
+        "an empty directory should remove all policies"
+    );
 }
 
-/// Changes the files as the kubelet does: a new directory of versions, and one rename of the link to it.
+/// Updates the files as the kubelet does: it writes a new versioned directory, then atomically
+/// repoints the `..data` symlink.
 fn mount(dir: &Path, version: &str, text: &str) {
     let data = dir.join(version);
     fs::create_dir(&data).unwrap();
@@ -259,14 +272,17 @@ fn the_kubelets_swap_is_seen_and_leases_live_through_it() {
         .enable_all()
         .build()
         .unwrap();
+
     runtime.block_on(LocalSet::new().run_until(async {
         let drain = pawl_kit::drain::Drain::new();
-        let (engine, signal) = (sidecar.engine.clone(), drain.signal());
+        let engine = sidecar.engine.clone();
+        let signal = drain.signal();
         tokio::task::spawn_local(
             async move { engine.run(signal, ShutdownOptions::default()).await },
         );
         tokio::task::spawn_local(sidecar.reloader().run(Hangups::install().unwrap(), ()));
         assert_eq!(sidecar.served(), [("p".to_owned(), 1)]);
+
         let policy = sidecar.engine.policy("-").unwrap();
         let key = Key::try_new("a").unwrap();
         let held = sidecar
@@ -274,6 +290,7 @@ fn the_kubelets_swap_is_seen_and_leases_live_through_it() {
             .acquire(&policy, key, AcquireOptions::default())
             .await
             .unwrap();
+
         mount(sidecar.dir.path(), "..2026_02", &memory("p", 2));
         fs::remove_dir_all(sidecar.path("..2026_01")).unwrap();
         until(|| sidecar.served() == [("p".to_owned(), 2)]).await;
@@ -293,6 +310,7 @@ fn a_policy_for_correctness_stays_where_its_keys_are() {
     let sidecar = Sidecar::with(|backends| Box::new(InMemory(backends)));
     sidecar.write("p.yaml", &etcd(1, "Correctness", "a"));
     let mut reloader = sidecar.reloader();
+
     let moved = [
         etcd(2, "Correctness", "b"),
         etcd(2, "Efficiency", "b"),
@@ -306,6 +324,7 @@ fn a_policy_for_correctness_stays_where_its_keys_are() {
         assert_eq!(sidecar.faults(), pairs(&[("p.yaml", "BackendMoved")]));
         assert_eq!(sidecar.reloads("error"), errors);
     }
+
     let row = sidecar.engine.status().status()["policies"][0].clone();
     assert_eq!(
         (&row["state"], &row["generation"]),
@@ -316,8 +335,9 @@ fn a_policy_for_correctness_stays_where_its_keys_are() {
         accepted.contains("spec.keys.prefix") && accepted.contains("take the file away"),
         "{accepted}"
     );
-    // A change that keeps the server is applied, and so is a change of the purpose alone. After that the policy is no
-    // longer protected.
+
+    // A change that keeps the server is applied, and so is a change of only the purpose. After
+    // that, the policy is free to move.
     for (generation, purpose, server) in [
         (3, "Correctness", "a"),
         (4, "Efficiency", "a"),
@@ -338,42 +358,49 @@ fn a_policy_that_is_made_anew_elsewhere_waits_for_the_leases_of_the_old_one() {
         .enable_all()
         .build()
         .unwrap();
+
     runtime.block_on(LocalSet::new().run_until(async {
         let drain = pawl_kit::drain::Drain::new();
-        let (engine, signal) = (sidecar.engine.clone(), drain.signal());
+        let engine = sidecar.engine.clone();
+        let signal = drain.signal();
         tokio::task::spawn_local(
             async move { engine.run(signal, ShutdownOptions::default()).await },
         );
         tokio::task::spawn_local(sidecar.reloader().run(Hangups::install().unwrap(), ()));
+
         let policy = sidecar.engine.policy("-").unwrap();
         let key = Key::try_new("a").unwrap();
         let held = sidecar
             .engine
-            .acquire(&policy, key, AcquireOptions::default());
-        let held = held.await.unwrap();
+            .acquire(&policy, key, AcquireOptions::default())
+            .await
+            .unwrap();
         let state = || sidecar.engine.status().status()["policies"][0]["state"].clone();
+
         fs::remove_file(sidecar.path("p.yaml")).unwrap();
         until(|| state() == "Removed").await;
+
         sidecar.write("p.yaml", &etcd(1, "Correctness", "b"));
         until(|| sidecar.faults() == pairs(&[("p.yaml", "BackendMoved")])).await;
-        // Longer than the pause between two tries.
+        // Wait long enough for the reloader to retry the new policy.
         tokio::time::sleep(2 * RECHECK).await;
         assert_eq!(state(), "Removed");
         assert!(sidecar.engine.lease(&held.lease_id).is_ok());
+
         sidecar.engine.give_up(&held.lease_id);
         until(|| sidecar.served() == [("p".to_owned(), 1)]).await;
         assert_eq!((state(), sidecar.faults()), ("Serving".into(), pairs(&[])));
     }));
 }
 
-/// Waits for a condition. Half a minute is enough even on a very busy machine.
+/// Polls until `condition` is true. The timeout of 30 s is enough even on a very busy machine.
 async fn until(condition: impl Fn() -> bool) {
-    #[expect(clippy::disallowed_methods, reason = "no lock decision hangs on it")]
+    #[expect(clippy::disallowed_methods, reason = "no lock decision depends on it")]
     let end = Instant::now() + Duration::from_secs(30);
     while !condition() {
-        #[expect(clippy::disallowed_methods, reason = "no lock decision hangs on it")]
+        #[expect(clippy::disallowed_methods, reason = "no lock decision depends on it")]
         let now = Instant::now();
-        assert!(now < end, "it did not come");
+        assert!(now < end, "timed out waiting for the condition");
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
 }

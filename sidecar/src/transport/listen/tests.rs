@@ -8,8 +8,10 @@ async fn both_loopback_addresses_have_one_port() {
         ports.iter().all(|port| *port == ports[0] && *port != 0),
         "{ports:?}"
     );
+
     let has_ipv6 = std::net::TcpListener::bind("[::1]:0").is_ok();
     assert_eq!(listeners.len(), if has_ipv6 { 2 } else { 1 });
+
     let taken = tcp(SocketAddr::new(Ipv4Addr::LOCALHOST.into(), ports[0]));
     assert!(
         taken
@@ -30,13 +32,16 @@ async fn a_stale_socket_is_replaced_and_one_in_use_is_not() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("pawl.sock");
     drop(std::os::unix::net::UnixListener::bind(&path).unwrap());
-    assert!(path.exists(), "a stale socket");
+    assert!(path.exists(), "the stale socket should remain");
+
     let listener = unix(&path, Audience::Group).unwrap();
     let mode = fs::metadata(&path).unwrap().permissions().mode();
     assert_eq!(mode & 0o777, 0o660);
     assert_eq!(fs::read_dir(folder.path()).unwrap().count(), 1);
+
     let error = unix(&path, Audience::Group).unwrap_err().to_string();
     assert!(error.contains("another process listens there"), "{error}");
+
     drop(listener);
     assert!(!path.exists());
 }
@@ -46,6 +51,7 @@ async fn a_file_that_is_not_a_socket_is_left_alone() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("file");
     fs::write(&path, "kept").unwrap();
+
     assert!(unix(&path, Audience::Group).is_err());
     assert_eq!(fs::read_to_string(&path).unwrap(), "kept");
 }
@@ -57,8 +63,10 @@ async fn the_socket_of_a_successor_is_not_removed() {
     let first = unix(&path, Audience::Group).unwrap();
     fs::remove_file(&path).unwrap();
     let second = unix(&path, Audience::Group).unwrap();
+
     drop(first);
     assert!(path.exists());
+
     drop(second);
     assert!(!path.exists());
 }
