@@ -7,23 +7,24 @@ use crate::ApiDuration;
 use crate::duration::{HOUR, MINUTE};
 use crate::rule::{Rule, condition::not_longer};
 
-/// The order of service for a key.
+/// The order in which the waiters for a key are served.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize, JsonSchema)]
 pub enum Order {
     /// First come, first served, across all pods.
     #[default]
     Fifo,
-    /// Fastest: waiters of the holding pod may pass others, up to 16 times in a row.
+    /// The fastest order: waiters in the pod that holds the key may overtake others, up to 16 times
+    /// in a row.
     Any,
 }
 
-/// How the pauses between retries are randomized.
+/// How the delays between retries are randomized.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize, JsonSchema)]
 pub enum Jitter {
-    /// Each pause is drawn evenly from 0 to its upper bound.
+    /// Each delay is drawn uniformly between 0 and its upper bound.
     #[default]
     Full,
-    /// Each pause is its upper bound.
+    /// Each delay equals its upper bound.
     None,
 }
 
@@ -31,16 +32,17 @@ pub enum Jitter {
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 pub struct Acquire {
-    /// How long an acquire waits in the queue when the caller does not say. 0s to maxWait. Default 0s: it is answered
-    /// at once.
+    /// How long an acquire waits in the queue if the caller does not specify a wait. With 0s, it
+    /// returns immediately. 0s to `maxWait`. Default 0s.
     pub wait: ApiDuration,
-    /// Longest wait that a caller without an event stream may ask for. 0s to 1h. Default 1m.
+    /// Maximum wait that a caller may request without an event stream. 0s to 1h. Default 1m.
     pub max_wait: ApiDuration,
-    /// Which waiter gets the key next: Fifo (first come, first served, across all pods) or Any (fastest: waiters of the
-    /// holding pod may pass others, up to 16 times in a row). redlock has no queue across its nodes and needs Any.
-    /// Default Fifo.
+    /// Which waiter gets the key next. Fifo is first come, first served, across all pods. Any is
+    /// the fastest: waiters in the pod that holds the key may overtake others, up to 16 times in a
+    /// row. redlock has no queue across its nodes and requires Any. Default Fifo.
     pub order: Order,
-    /// Pauses between attempts of a waiter that the backend cannot wake, and after errors of the backend.
+    /// Backoff between attempts. It applies after backend errors, and to waiters that the backend
+    /// cannot notify.
     pub retry: Retry,
 }
 
@@ -67,19 +69,20 @@ pub(crate) fn rules() -> Vec<Rule> {
     ]
 }
 
-/// Exponential backoff: the upper bound of pause n is `initial * factor^n`, at most `max`.
+/// Exponential backoff: the upper bound of the nth delay is `initial * factor^n`, capped at `max`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 pub struct Retry {
-    /// Upper bound of the first pause. 1ms to 1m, at most max. Default 50ms.
+    /// Upper bound of the first delay. 1ms to 1m, and at most `max`. Default 50ms.
     pub initial: ApiDuration,
-    /// Upper bound of every pause. 1ms to 1m. Default 2s.
+    /// Upper bound of every delay. 1ms to 1m. Default 2s.
     pub max: ApiDuration,
-    /// Factor by which the upper bound grows each time. 1 to 10. Default 2.
+    /// Factor by which the upper bound grows with each retry. 1 to 10. Default 2.
     #[schemars(range(min = 1, max = 10))]
     pub factor: u32,
-    /// How a pause is randomized below its upper bound: Full (drawn evenly from 0 to the bound, so that callers that
-    /// failed together do not retry together) or None (exactly the bound). redlock needs Full. Default Full.
+    /// How each delay is randomized. Full draws it uniformly between 0 and its upper bound, so that
+    /// callers that failed together do not retry together. None uses exactly the upper bound.
+    /// redlock requires Full. Default Full.
     pub jitter: Jitter,
 }
 

@@ -1,79 +1,89 @@
-//! Where a backend may be: the grammar of URLs and host names in a policy.
+//! The grammar of the backend URLs and host names in a policy.
 //!
-//! The grammars are regular expressions in the syntax that RE2 (the API server) and `regex-lite` (here) read alike,
-//! so that one text serves both. They are strict on purpose: a host is a DNS name, a dotted IPv4 address or a
-//! bracketed IPv6 address, never a number in another notation that hides which address it is.
+//! The grammars are regular expressions that RE2 (in the API server) and `regex-lite` (in this
+//! crate) interpret identically, so both use the same pattern. They are deliberately strict: a host
+//! is a DNS name, a dotted IPv4 address or a bracketed IPv6 address. Other numeric notations are
+//! rejected, because they can disguise an address.
 
 use crate::rule::Rule;
 use crate::rule::condition::{At, Test::Matches};
 
-/// Longest URL or address, in bytes.
-pub(crate) const MAX_ADDRESS: u32 = 512;
+/// The maximum length of a URL or address, in characters.
+pub(crate) const MAX_ADDRESS_LENGTH: u32 = 512;
 
 const OCTET: &str = "(25[0-5]|2[0-4][0-9]|1[0-9][0-9]|[1-9]?[0-9])";
-/// The last label starts with a letter: what starts with a digit would be read as a number by some resolvers.
+/// Matches a DNS name. Its last label must start with a letter, because some resolvers would
+/// interpret a label that starts with a digit as a number.
 const NAME: &str =
     "([A-Za-z0-9_]([A-Za-z0-9_-]*[A-Za-z0-9_])?[.])*[A-Za-z]([A-Za-z0-9_-]*[A-Za-z0-9])?";
 const IPV6: &str = "\\[[0-9A-Fa-f:]{2,39}\\]";
 const PORT: &str =
     "([1-9][0-9]{0,3}|[1-5][0-9]{4}|6[0-4][0-9]{3}|65[0-4][0-9]{2}|655[0-2][0-9]|6553[0-5])";
-/// Anything before the `@`, also a password: that one has a message of its own.
+/// Matches anything up to an `@`. This includes a password, which a separate rule rejects with a
+/// more specific message.
 const USER_INFO: &str = "([^/?#@ ]*@)?";
 const PASSWORD: &str = "^[a-z]+://[^/@]*:[^/@]*@";
-/// Link-local addresses, the metadata services of the clouds, and IPv4 addresses written as IPv6, at any place of a list.
+/// Matches link-local addresses, cloud metadata services and IPv4 addresses in IPv6 notation, at
+/// any position in a list of hosts.
 const OFF_LIMITS: &str = "(?i)^([a-z]+://([^/@]*@)?([^/@]*,)?)?(169[.]254[.]|100[.]100[.]100[.]200([,:/]|$)|metadata[.]goog|instance-data[.]ec2[.]internal|\\[fe[89ab][0-9a-f]:|\\[fd00:ec2:|\\[64:ff9b:|\\[[0:]*:ffff:|\\[[0:]*:a9fe:)";
 
-/// Is the port part of the grammar?
+/// Whether an address must include a port.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Port {
     Required,
     Optional,
 }
 
-/// May a user name stand before the host?
+/// Whether a URL may include a user name before the host.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum User {
     Allowed,
     Refused,
 }
 
-/// `host:port`.
+/// Returns a regular expression for `host:port`.
 pub(crate) fn host_and_port() -> String {
     format!("^{}$", authority(Port::Required))
 }
 
-/// `scheme://user@host:port` and then `path`, a regular expression.
+/// Returns a regular expression for `scheme://user@host:port/path`. The arguments `schemes` and
+/// `path` are regular expressions too.
 pub(crate) fn url(schemes: &str, user: User, port: Port, path: &str) -> String {
     let user = if user == User::Allowed { USER_INFO } else { "" };
     format!("^{schemes}://{user}{}{path}$", authority(port))
 }
 
-/// `scheme://user@host:port,host:port` and then `path`: the servers of one cluster, up to `most`.
-pub(crate) fn url_of_cluster(schemes: &str, most: u32, path: &str) -> String {
+/// Like [`url_pattern`], but for a URL that lists up to `max_servers` servers of one cluster:
+/// `scheme://user@host:port,host:port/path`.
+pub(crate) fn url_of_cluster(schemes: &str, max_servers: u32, path: &str) -> String {
     let server = authority(Port::Optional);
-    let others = most - 1;
-    format!("^{schemes}://{USER_INFO}{server}(,{server}){{0,{others}}}{path}$")
+    let max_additional = max_servers - 1;
+    format!("^{schemes}://{USER_INFO}{server}(,{server}){{0,{max_additional}}}{path}$")
 }
 
 fn authority(port: Port) -> String {
-    let dotted = format!("({OCTET}[.]){{3}}{OCTET}");
+    let ipv4 = format!("({OCTET}[.]){{3}}{OCTET}");
     let port = if port == Port::Required {
         format!(":{PORT}")
     } else {
         format!("(:{PORT})?")
     };
-    format!("({dotted}|{NAME}|{IPV6}){port}")
+
+    format!("({ipv4}|{NAME}|{IPV6}){port}")
 }
 
-/// The rules of every address: its grammar, no password in it, no place that is off limits.
-pub(crate) fn rules(at: At, grammar: String, shape: &str) -> Vec<Rule> {
-    let password =
+/// Returns the rules that apply to every address: it must match `grammar`, must not contain a
+/// password, and must not point to a forbidden host. `format_message` is reported if it does not
+/// match `grammar`.
+pub(crate) fn rules(field: At, grammar: String, format_message: &str) -> Vec<Rule> {
+    let password_message =
         "must not contain a password: put it into the Secret named by credentialsSecretRef";
-    let off_limits = "must not be a link-local address or a metadata service";
+    let forbidden_host_message = "must not be a link-local address or a metadata service";
+
     vec![
-        Rule::texts(at, Matches(grammar), shape),
-        Rule::texts(at, !Matches(PASSWORD.into()), password).forbidden(),
-        Rule::texts(at, !Matches(OFF_LIMITS.into()), off_limits).forbidden(),
+        Rule::texts(field, Matches(grammar), format_message),
+        Rule::texts(field, !Matches(PASSWORD.into()), password_message).forbidden(),
+        Rule::texts(field, !Matches(OFF_LIMITS.into()), forbidden_host_message).forbidden(),
     ]
 }
 
@@ -85,7 +95,7 @@ mod tests {
     #[test]
     fn hosts_are_names_dotted_quads_or_bracketed() {
         let grammar = host_and_port();
-        for good in [
+        for valid in [
             "redis:6379",
             "a.b-c.d:1",
             "10.0.0.255:65535",
@@ -93,9 +103,10 @@ mod tests {
             "[2001:db8::7]:6379",
             "redis_1:1",
         ] {
-            assert!(is_match(&grammar, good), "{good}");
+            assert!(is_match(&grammar, valid), "{valid}");
         }
-        for bad in [
+
+        for invalid in [
             "redis",
             "redis:",
             "redis:0",
@@ -117,13 +128,13 @@ mod tests {
             "[::ffff:169.254.169.254]:80",
             "redis.:6379",
         ] {
-            assert!(!is_match(&grammar, bad), "{bad}");
+            assert!(!is_match(&grammar, invalid), "{invalid}");
         }
     }
 
     #[test]
     fn metadata_services_are_off_limits() {
-        for bad in [
+        for forbidden in [
             "http://169.254.169.254",
             "redis://user@169.254.1.1:6379",
             "169.254.169.254:2181",
@@ -141,9 +152,10 @@ mod tests {
             "postgres://me@db,other,metadata.google.internal/app",
             "postgres://100.100.100.200,db/app",
         ] {
-            assert!(is_match(OFF_LIMITS, bad), "{bad}");
+            assert!(is_match(OFF_LIMITS, forbidden), "{forbidden}");
         }
-        for good in [
+
+        for allowed in [
             "http://169.253.1.1",
             "http://10.169.254.1",
             "redis://redis:6379",
@@ -152,7 +164,7 @@ mod tests {
             "redis://169.254@redis",
             "postgres://db,10.169.254.1/app",
         ] {
-            assert!(!is_match(OFF_LIMITS, good), "{good}");
+            assert!(!is_match(OFF_LIMITS, allowed), "{allowed}");
         }
     }
 }

@@ -1,4 +1,4 @@
-//! `spec.backend`: where the locks are kept. Exactly one is set.
+//! `spec.backend`: where the locks are stored.
 
 pub(crate) mod bucket;
 pub(crate) mod etcd;
@@ -25,76 +25,81 @@ use redis::Redis;
 use redlock::Redlock;
 use zookeeper::Zookeeper;
 
-/// Where the locks are kept. Exactly one field is set.
+/// Where the locks are stored. Exactly one field must be set.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 pub struct Backend {
-    /// One Redis or Valkey. Class `BestEffort`: a failover can forget a lock; safe with fencing at the resource.
+    /// One Redis or Valkey deployment. Class `BestEffort`: a failover can lose a lock, so it is
+    /// safe only if the protected resource checks fencing tokens.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub redis: Option<Redis>,
-    /// An odd number of independent Redis servers that decide by majority. Class `BestEffort`: safe with fencing at the
-    /// resource. Needs acquire.order Any.
+    /// An odd number of independent Redis servers that grant locks by majority. Class `BestEffort`:
+    /// it is safe only if the protected resource checks fencing tokens. Requires `acquire.order` to
+    /// be Any.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub redlock: Option<Redlock>,
-    /// `PostgreSQL`. Class Safe.
+    /// A `PostgreSQL` database. Class Safe.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub postgres: Option<Postgres>,
-    /// etcd 3.4 or newer. Class Safe. Needs lease.ttl of 1s or more, since each renewal waits for a majority's disks.
+    /// etcd 3.4 or newer. Class Safe. Requires a `lease.ttl` of at least 1s, because each renewal
+    /// waits until a majority of the members has written it to disk.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub etcd: Option<Etcd>,
-    /// `ZooKeeper` 3.5 or newer. Class Safe. Needs lease.ttl of 1s or more.
+    /// `ZooKeeper` 3.5 or newer. Class Safe. Requires a `lease.ttl` of at least 1s.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub zookeeper: Option<Zookeeper>,
-    /// Leases (coordination.k8s.io/v1) in the policy's namespace; no other server is needed. Class Safe, for coarse locks:
-    /// needs lease.ttl of 5s or more, so that renewals do not load the API server.
+    /// Lease objects (coordination.k8s.io/v1) in the policy's namespace, so no additional server is
+    /// needed. Class Safe. Suited to coarse-grained locks: it requires a `lease.ttl` of at least
+    /// 5s, so that renewals do not overload the API server.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub kubernetes: Option<Kubernetes>,
-    /// A bucket of S3, Google Cloud Storage or Azure; there is no server to run. Class Safe, for coarse locks: needs lease.ttl of 5s
-    /// or more, and waiters poll.
+    /// A bucket in S3, Google Cloud Storage or Azure, so there is no server to run. Class Safe.
+    /// Suited to coarse-grained locks: it requires a `lease.ttl` of at least 5s, and waiters poll.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub bucket: Option<Bucket>,
-    /// The memory of each sidecar. Class Local: it excludes only callers of the same sidecar; for development and tests.
+    /// Each sidecar's own memory, for development and tests. Class Local: a lock excludes only
+    /// other callers of the same sidecar.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub memory: Option<Memory>,
 }
 
-/// The backend that is set.
+/// The backend that a [`BackendSpec`] selects, with its settings.
 #[derive(Clone, Copy, PartialEq, Debug)]
 pub enum Chosen<'a> {
-    /// One Redis.
+    /// One Redis or Valkey deployment.
     Redis(&'a Redis),
-    /// Several independent ones.
+    /// Several independent Redis servers.
     Redlock(&'a Redlock),
-    /// `PostgreSQL`.
+    /// A `PostgreSQL` database.
     Postgres(&'a Postgres),
-    /// etcd.
+    /// An etcd cluster.
     Etcd(&'a Etcd),
-    /// `ZooKeeper`.
+    /// A `ZooKeeper` ensemble.
     Zookeeper(&'a Zookeeper),
-    /// Kubernetes Leases.
+    /// Kubernetes Lease objects.
     Kubernetes(&'a Kubernetes),
-    /// A bucket.
+    /// An object storage bucket.
     Bucket(&'a Bucket),
     /// The sidecar's memory.
     Memory(&'a Memory),
 }
 
-/// Which backend it is, without its fields.
+/// The kind of a backend, without its settings.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub enum BackendKind {
-    /// One Redis.
+    /// One Redis or Valkey deployment.
     Redis,
-    /// Several independent ones.
+    /// Several independent Redis servers.
     Redlock,
-    /// `PostgreSQL`.
+    /// A `PostgreSQL` database.
     Postgres,
-    /// etcd.
+    /// An etcd cluster.
     Etcd,
-    /// `ZooKeeper`.
+    /// A `ZooKeeper` ensemble.
     Zookeeper,
-    /// Kubernetes Leases.
+    /// Kubernetes Lease objects.
     Kubernetes,
-    /// A bucket.
+    /// An object storage bucket.
     Bucket,
     /// The sidecar's memory.
     Memory,
@@ -112,7 +117,7 @@ impl BackendKind {
         Self::Memory,
     ];
 
-    /// Its properties.
+    /// Returns the backend's static properties, such as its safety class and minimum ttl.
     pub const fn profile(self) -> BackendProfile {
         match self {
             Self::Redis => BackendProfile::REDIS,
@@ -126,7 +131,8 @@ impl BackendKind {
         }
     }
 
-    /// The field's name in a policy; also the value of the metric label `backend`.
+    /// Returns the name of the backend's field in a policy, which is also the value of the
+    /// `backend` metric label.
     pub const fn as_str(self) -> &'static str {
         self.profile().name
     }
@@ -139,7 +145,7 @@ impl fmt::Display for BackendKind {
 }
 
 impl Chosen<'_> {
-    /// Without the fields.
+    /// Returns the kind of the backend, without its settings.
     pub const fn kind(self) -> BackendKind {
         match self {
             Self::Redis(_) => BackendKind::Redis,
@@ -155,16 +161,21 @@ impl Chosen<'_> {
 }
 
 impl Backend {
-    /// The backend that is set. Always `Some` in a policy that [`crate::validate`] or the API server let through;
-    /// `None` when none or several are set.
+    /// Returns the selected backend, or `None` unless exactly one is set. Always `Some` for a
+    /// policy that [`crate::validate`] or the API server has accepted.
     pub fn chosen(&self) -> Option<Chosen<'_>> {
-        let mut set = self.set();
-        let first = set.next();
-        if set.next().is_some() { None } else { first }
+        let mut backends = self.set();
+        let first = backends.next();
+        if backends.next().is_some() {
+            None
+        } else {
+            first
+        }
     }
 
-    /// All that are set; destructured so that a new one is not forgotten.
+    /// Returns every backend whose field is set.
     fn set(&self) -> impl Iterator<Item = Chosen<'_>> {
+        // Destructure, so that this fails to compile if a new backend is forgotten.
         let Self {
             redis,
             redlock,
@@ -175,6 +186,7 @@ impl Backend {
             bucket,
             memory,
         } = self;
+
         [
             redis.as_ref().map(Chosen::Redis),
             redlock.as_ref().map(Chosen::Redlock),

@@ -1,25 +1,26 @@
-//! Types and reasons of a policy's conditions.
+//! The types and reasons of a policy's status conditions.
 //!
-//! A condition changes only on a transition. Reasons are API: dashboards and alerts match on them.
+//! A condition is updated only when the state that it describes changes. Reasons are part of the
+//! API, because dashboards and alerts match on them.
 
 /// The policy is valid and the operator has delivered it.
 pub const ACCEPTED: &str = "Accepted";
-/// Every bound sidecar that reports can lock with the backend.
+/// Every bound sidecar that has reported can acquire locks from the backend.
 pub const BACKEND_READY: &str = "BackendReady";
-/// Every bound sidecar uses the newest generation.
+/// Every bound sidecar uses the latest generation of the policy.
 pub const PROPAGATED: &str = "Propagated";
-/// All other conditions are true. Shown in the column READY.
+/// All other conditions are true. Displayed in the READY column.
 pub const READY: &str = "Ready";
 
-/// Declares each reason once: as a constant and as an entry of `ALL`.
+/// Declares each reason as a constant, and lists it in `ALL`.
 macro_rules! reasons {
     ($($(#[$doc:meta])* $name:ident = $text:literal,)*) => {
-        /// Reasons, by the condition they belong to.
+        /// The reasons of conditions and of health check findings, grouped by condition.
         pub mod reasons {
             $($(#[$doc])* pub const $name: &str = $text;)*
 
-            /// All reasons, with the names of their constants. A test compares the list with the reasons that are
-            /// emitted and documented.
+            /// Every reason, as a pair of constant name and value. A test compares this list with
+            /// the reasons that are emitted and documented.
             pub const ALL: &[(&str, &str)] = &[$((stringify!($name), $name)),*];
         }
     };
@@ -28,65 +29,74 @@ macro_rules! reasons {
 reasons! {
     /// `Accepted`: the policy is valid.
     VALID = "Valid",
-    /// `Accepted`: the policy breaks a rule that the installed, older definition does not have.
+    /// `Accepted`: the policy violates a rule that the installed CRD does not enforce, because the
+    /// CRD is older than the operator.
     INVALID = "Invalid",
-    /// `Accepted`: a Secret that the policy names does not exist or lacks a key. The kubelet reports this; the operator
-    /// reads no Secrets.
+    /// `Accepted`: the policy references a Secret that is not available to the sidecar. Sidecars
+    /// report this reason, because the operator does not read Secrets.
     SECRET_MISSING = "SecretMissing",
-    /// `Accepted`: a `ConfigMap` with the needed name exists and was not created by the operator.
+    /// `Accepted`: a `ConfigMap` with the required name already exists, and the operator did not
+    /// create it.
     CONFLICT = "Conflict",
-    /// `Accepted`: the keys of a policy for Correctness would move to another server, schema or prefix.
+    /// `Accepted`: the change would move the keys of a `Correctness` policy to another server,
+    /// schema or prefix.
     BACKEND_MOVED = "BackendMoved",
 
-    /// `BackendReady`: all sidecars that report can use the backend.
+    /// `BackendReady`: every sidecar that has reported can use the backend.
     CONNECTED = "Connected",
     /// `BackendReady`: no sidecar has reported yet.
     UNKNOWN = "Unknown",
-    /// `BackendReady`: no server answers at the address, or it is of another kind.
+    /// `BackendReady`: no server responds at the address, or it is the wrong kind of server.
     UNREACHABLE = "Unreachable",
-    /// `BackendReady`: the server refused user name or password, or the user lacks a permission.
+    /// `BackendReady`: the server rejected the credentials, or the user lacks a permission.
     AUTH_FAILED = "AuthFailed",
-    /// `BackendReady`: the certificate has expired, is for a different name, or was issued by an unknown authority.
+    /// `BackendReady`: the certificate has expired, is for a different name, or was issued by an
+    /// unknown authority.
     TLS_FAILED = "TlsFailed",
     /// `BackendReady`: the server may evict keys (`maxmemory-policy` other than `noeviction`).
     EVICTION_UNSAFE = "EvictionUnsafe",
-    /// `BackendReady`: a transaction pooler is in front of the server, which `mode: Advisory` cannot use.
+    /// `BackendReady`: a transaction pooler is in front of the server, which `mode: Advisory`
+    /// cannot use.
     POOLER_DETECTED = "PoolerDetected",
     /// `BackendReady`: the servers of a Postgres URL are not one cluster with one primary.
     CLUSTER_SPLIT = "ClusterSplit",
-    /// `BackendReady`: too few replicas confirm, or grants do not wait for them, so a failover may lose a lock.
+    /// `BackendReady`: too few replicas confirm writes, or grants do not wait for them, so a
+    /// failover may lose a lock.
     REPLICAS_UNCONFIRMED = "ReplicasUnconfirmed",
     /// `BackendReady`: the server's version lacks a feature that the backend needs.
     VERSION_UNSUPPORTED = "VersionUnsupported",
-    /// `BackendReady`: no quorum of nodes answers.
+    /// `BackendReady`: fewer than a quorum of the nodes respond.
     QUORUM_LOST = "QuorumLost",
-    /// `BackendReady`: the database, schema, table or namespace is missing, and the user may not create it.
+    /// `BackendReady`: the database, schema, table or namespace is missing, and the user may not
+    /// create it.
     SCHEMA_MISSING = "SchemaMissing",
-    /// `BackendReady`: etcd was restored from an older state, so nothing is granted for the longest ttl.
+    /// `BackendReady`: etcd was restored to an older state, so no locks are granted until the
+    /// maximum ttl has passed.
     ETCD_RESTORED = "EtcdRestored",
-    /// `BackendReady`: the server is full (memory, connections, disk).
+    /// `BackendReady`: the server has run out of memory, connections or disk space.
     BACKEND_FULL = "BackendFull",
 
     /// Finding: the server's clock differs from the sidecar's by an implausible amount.
     CLOCK_IMPLAUSIBLE = "ClockImplausible",
     /// Finding: waiters cannot be notified, so they learn of a free key only when they poll.
     HINTS_FORBIDDEN = "HintsForbidden",
-    /// Finding: objects of unused keys cannot be removed.
+    /// Finding: the records of unused keys cannot be deleted.
     SWEEP_FORBIDDEN = "SweepForbidden",
     /// Finding: a crash of the server's machine can lose locks.
     DURABILITY_OFF = "DurabilityOff",
     /// Finding: a failover can lose locks, because no standby confirms them.
     REPLICATION_ASYNCHRONOUS = "ReplicationAsynchronous",
-    /// Finding: some servers of a quorum or a cluster do not answer.
+    /// Finding: some servers of a quorum or a cluster do not respond.
     NODES_DOWN = "NodesDown",
-    /// Finding: a node of a quorum has replicas or is one.
+    /// Finding: a Redlock node has replicas or is itself a replica.
     NODE_REPLICATED = "NodeReplicated",
-    /// Finding: a node of a quorum has restarted, and counts again after `lease.maxTtl`.
+    /// Finding: a Redlock node has restarted, and does not count towards the quorum until
+    /// `lease.maxTtl` has passed.
     NODE_RESTARTED = "NodeRestarted",
-    /// Finding: the server is the only one that has the locks.
+    /// Finding: the locks are stored on only one server.
     SERVER_ALONE = "ServerAlone",
 
-    /// `Propagated`: every sidecar uses the newest generation.
+    /// `Propagated`: every sidecar uses the latest generation.
     UP_TO_DATE = "UpToDate",
     /// `Propagated`: some sidecars still use an older generation.
     PENDING = "Pending",
@@ -94,16 +104,16 @@ reasons! {
     NO_PODS = "NoPods",
     /// `Propagated`: a bound pod has no sidecar.
     SIDECAR_MISSING = "SidecarMissing",
-    /// `Propagated`: a sidecar keeps its last valid policy, because it could not load this one.
+    /// `Propagated`: a sidecar could not load this generation, and still uses the last valid one.
     REJECTED = "Rejected",
-    /// `Propagated`: a change of the backend waits until running leases have ended.
+    /// `Propagated`: a backend change is waiting for the active leases to end.
     DRAINING = "Draining",
-    /// `Propagated`: the policy waits until the leases of an earlier policy with the same name, at a different server,
-    /// have ended.
+    /// `Propagated`: the policy is waiting for the leases of an earlier policy to end, which had
+    /// the same name but used a different server.
     HELD_BACK = "HeldBack",
 
     /// `Ready`: all other conditions are true.
     READY = "Ready",
-    /// `Ready`: another condition is false; the message names it.
+    /// `Ready`: another condition is not true. The message names that condition.
     NOT_READY = "NotReady",
 }

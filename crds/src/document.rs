@@ -1,4 +1,4 @@
-//! Parses policy documents: YAML or JSON, one document, no duplicate keys.
+//! Parses policy files. A file contains a single YAML or JSON document without duplicate keys.
 
 use std::fmt;
 
@@ -9,38 +9,39 @@ use serde_json::{Map, Number, Value};
 use crate::LockPolicy;
 use crate::{Violation, validate::validate};
 
-/// Longest document, in bytes.
+/// The maximum size of a policy document, in bytes.
 pub const MAX_DOCUMENT_BYTES: usize = 64 * 1024;
 
-/// The most brackets that may be open in YAML. The parser's time grows with the square of their number: it needs seconds for
-/// a document that has nothing else.
+/// The maximum nesting depth of brackets in YAML. Parsing time is quadratic in this depth, so a
+/// document that consists only of opening brackets would take seconds.
 const MAX_DEPTH: usize = 100;
 
-/// The reason why a document is not a policy. The texts name fields and positions, never values.
+/// Why a document could not be parsed as a policy. The messages name fields and positions, but do
+/// not quote values.
 #[derive(Debug, thiserror::Error)]
 pub enum ParseError {
-    /// Longer than [`MAX_DOCUMENT_BYTES`].
+    /// The input is longer than [`MAX_DOCUMENT_BYTES`].
     #[error("the document is longer than {MAX_DOCUMENT_BYTES} bytes")]
     TooLong,
-    /// More than 100 lists and objects inside each other.
+    /// Brackets are nested more than 100 levels deep.
     #[error("the document is nested too deeply")]
     TooDeep,
-    /// Only white space and comments.
+    /// The input contains only whitespace and comments.
     #[error("the document is empty")]
     Empty,
-    /// Several YAML documents in one text.
+    /// The input contains more than one YAML document.
     #[error("there is more than one document; write each policy into a file of its own")]
     Several,
-    /// Neither YAML nor JSON, or with a duplicate key.
+    /// The input is not valid YAML or JSON, or has a duplicate key.
     #[error("the document cannot be read: {0}")]
     Syntax(String),
-    /// Readable, but not a valid policy. Never empty.
+    /// The document is well-formed, but is not a valid policy. Contains at least one violation.
     #[error("the policy is refused: {}", list(.0))]
     Refused(Vec<Violation>),
 }
 
 impl ParseError {
-    /// The value of the metric label `reason`.
+    /// Returns the value of the `reason` metric label for this error.
     pub const fn category(&self) -> &'static str {
         match self {
             Self::TooLong => "too_long",
@@ -61,30 +62,35 @@ fn list(violations: &[Violation]) -> String {
         .join("; ")
 }
 
-/// Parses a policy and validates it, see [`validate`].
+/// Parses a policy and checks it with [`validate`].
 ///
-/// A text that starts with `{` is JSON, everything else YAML.
+/// Input that starts with `{` is parsed as JSON, and anything else as YAML. The amount of work is
+/// bounded for any input.
 ///
 /// # Errors
-/// [`ParseError`]. The work is bounded for any input.
+/// Returns a [`PolicyParseError`] if the input is malformed or is not a valid policy.
 pub fn parse(text: &str) -> Result<LockPolicy, ParseError> {
     let document = read(text)?;
     if document.is_null() {
         return Err(ParseError::Empty);
     }
+
     validate(&document).map_err(ParseError::Refused)
 }
 
-/// The `metadata.name` of a document that can be parsed, even if [`parse`] refuses it as a policy.
+/// Returns the `metadata.name` of a well-formed document, even if [`parse`] rejects it as a policy.
 pub fn name_of(text: &str) -> Option<String> {
     let document = read(text).ok()?;
     document["metadata"]["name"].as_str().map(str::to_owned)
 }
 
+/// Parses YAML or JSON without validating it as a policy.
 fn read(text: &str) -> Result<Value, ParseError> {
     if text.len() > MAX_DOCUMENT_BYTES {
         return Err(ParseError::TooLong);
     }
+
+    // Skip the byte order mark, if there is one.
     let text = text.strip_prefix('\u{feff}').unwrap_or(text);
     if text.trim_start().starts_with('{') {
         json(text)
@@ -109,24 +115,31 @@ fn yaml(text: &str) -> Result<Value, ParseError> {
     if is_deep(text) {
         return Err(ParseError::TooDeep);
     }
-    let mut found = Value::Null;
+
+    let mut result = Value::Null;
     for document in serde_yaml::Deserializer::from_str(text) {
         let Strict(value) =
             Strict::deserialize(document).map_err(|error| ParseError::Syntax(error.to_string()))?;
-        // Tools that join and split manifests leave a `---` at the start or the end, which makes an empty document.
+
+        // Tools that join or split manifests leave a `---` at the start or the end, which produces
+        // an empty document.
         if value.is_null() {
             continue;
         }
-        if !found.is_null() {
+        if !result.is_null() {
             return Err(ParseError::Several);
         }
-        found = value;
+
+        result = value;
     }
-    Ok(found)
+
+    Ok(result)
 }
 
-/// Whether more than [`MAX_DEPTH`] brackets are open at some point. Those in texts and comments count too: a policy has few
-/// of them, and they are usually closed.
+/// Returns whether more than [`MAX_DEPTH`] brackets are open at any point.
+///
+/// Brackets in strings and comments are counted too. That is harmless, because a policy has few of
+/// them and they are usually balanced.
 fn is_deep(text: &str) -> bool {
     let mut depth = 0_usize;
     text.bytes().any(|byte| {
@@ -139,7 +152,8 @@ fn is_deep(text: &str) -> bool {
     })
 }
 
-/// A value without duplicate keys. Common parsers silently keep the last of them, while a reviewer may read the first.
+/// A JSON value that fails to deserialize if it has duplicate keys. Common parsers silently keep
+/// the last duplicate, whereas a reviewer may read only the first.
 struct Strict(Value);
 
 impl<'de> Deserialize<'de> for Strict {
@@ -157,7 +171,7 @@ impl<'de> Visitor<'de> for Plain {
         f.write_str("a plain value without tags")
     }
 
-    /// An empty YAML document.
+    /// Called for an empty YAML document.
     fn visit_none<E>(self) -> Result<Value, E> {
         Ok(Value::Null)
     }
@@ -205,6 +219,7 @@ impl<'de> Visitor<'de> for Plain {
                     key.escape_debug()
                 )));
             }
+
             let Strict(value) = entries.next_value()?;
             object.insert(key, value);
         }

@@ -1,4 +1,4 @@
-//! Gateway-API duration strings (GEP-2257): `250ms`, `10s`, `1h30m`.
+//! Gateway API duration strings (GEP-2257), such as `250ms`, `10s` or `1h30m`.
 
 use std::borrow::Cow;
 use std::fmt;
@@ -9,36 +9,39 @@ use pawl_lock::duration::{self, DurationSyntax, InvalidDuration};
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
-/// The units in milliseconds.
+// Units of time, in milliseconds.
 pub(crate) const SECOND: u64 = 1_000;
 pub(crate) const MINUTE: u64 = 60 * SECOND;
 pub(crate) const HOUR: u64 = 60 * MINUTE;
 
-/// A length of time, in whole milliseconds, written as a Gateway-API duration string.
+/// A duration in whole milliseconds, written as a Gateway API duration string.
 ///
-/// One to four components, each of one to five digits and a unit of `h`, `m`, `s` or `ms`; components add up,
-/// as in Go. No sign, no fraction, no space, no other unit. Range: `0s` to `99999h59m59s999ms`.
-/// Source: <https://gateway-api.sigs.k8s.io/geps/gep-2257/>.
+/// The string has one to four components, each consisting of one to five digits and the unit `h`,
+/// `m`, `s` or `ms`. The components are added up, as in Go. Signs, fractions, spaces and other
+/// units are not allowed. The range is `0s` to `99999h59m59s999ms`. Source:
+/// <https://gateway-api.sigs.k8s.io/geps/gep-2257/>.
 ///
-/// It is written back in its shortest ordered form (`90s` becomes `1m30s`), which reads as the same value.
+/// A duration is formatted in normalized form (`90s` becomes `1m30s`), which parses to the same
+/// value.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct ApiDuration {
     millis: u64,
 }
 
 impl ApiDuration {
-    /// The longest duration.
+    /// The maximum duration, `99999h59m59s999ms`.
     pub const MAX: Self = Self {
         millis: 99_999 * 3_600_000 + 3_599_999,
     };
-    /// Zero.
+    /// A duration of `0s`.
     pub const ZERO: Self = Self { millis: 0 };
-    /// The pattern in the schema. It accepts the same texts as [`FromStr`], apart from the upper bound of the sum.
+    /// The pattern in the schema. It accepts the same strings as [`FromStr`], except that it cannot
+    /// limit the sum of the components.
     pub const PATTERN: &'static str = "^([0-9]{1,5}(h|m|s|ms)){1,4}$";
-    /// Longest text that [`Self::PATTERN`] matches, in bytes.
+    /// The maximum length of a string that matches [`Self::PATTERN`], in bytes.
     pub const MAX_LENGTH: usize = 28;
 
-    /// A duration of `millis` milliseconds, at most [`Self::MAX`].
+    /// Creates a duration from milliseconds, saturating at [`Self::MAX`].
     #[must_use]
     pub const fn from_millis(millis: u64) -> Self {
         if millis > Self::MAX.millis {
@@ -48,23 +51,23 @@ impl ApiDuration {
         }
     }
 
-    /// A duration of `seconds` seconds, at most [`Self::MAX`].
+    /// Creates a duration from seconds, saturating at [`Self::MAX`].
     #[must_use]
     pub const fn from_secs(seconds: u64) -> Self {
         Self::from_millis(seconds.saturating_mul(1_000))
     }
 
-    /// The duration in milliseconds.
+    /// Returns the duration in milliseconds.
     pub const fn as_millis(self) -> u64 {
         self.millis
     }
 
-    /// The duration as the standard library's type.
+    /// Converts the duration to a [`std::time::Duration`].
     pub const fn as_std(self) -> Duration {
         Duration::from_millis(self.millis)
     }
 
-    /// Whether the duration is zero.
+    /// Returns whether the duration is `0s`.
     pub const fn is_zero(self) -> bool {
         self.millis == 0
     }
@@ -107,6 +110,7 @@ impl Serialize for ApiDuration {
 impl<'de> Deserialize<'de> for ApiDuration {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         struct Text;
+
         impl de::Visitor<'_> for Text {
             type Value = ApiDuration;
 
@@ -118,6 +122,7 @@ impl<'de> Deserialize<'de> for ApiDuration {
                 text.parse().map_err(E::custom)
             }
         }
+
         deserializer.deserialize_str(Text)
     }
 }
@@ -168,6 +173,7 @@ mod tests {
     #[test]
     fn errors_name_the_fault() {
         use InvalidDuration::*;
+
         for (text, error) in [
             ("", Empty),
             ("s", NoDigits),
@@ -194,19 +200,20 @@ mod tests {
 
     #[test]
     fn reads_back_from_json_and_names_the_type() {
-        let read =
+        let parse =
             |json: &str| serde_json::from_str::<ApiDuration>(json).map_err(|e| e.to_string());
+
         assert_eq!(
-            read(r#""90s""#).map(|d| d.to_string()),
+            parse(r#""90s""#).map(|d| d.to_string()),
             Ok("1m30s".to_owned())
         );
         assert!(
-            read("10")
+            parse("10")
                 .unwrap_err()
                 .contains("expected a duration such as 250ms")
         );
         assert!(
-            read(r#""10x""#)
+            parse(r#""10x""#)
                 .unwrap_err()
                 .contains("only the units h, m, s and ms")
         );
@@ -222,10 +229,16 @@ mod tests {
         }
 
         #[test]
-        fn reads_exactly_what_the_pattern_matches(text in "[0-9]{0,6}[hms]{0,2}([0-9]{1,6}(h|m|s|ms|d)){0,5}") {
+        fn reads_exactly_what_the_pattern_matches(
+            text in "[0-9]{0,6}[hms]{0,2}([0-9]{1,6}(h|m|s|ms|d)){0,5}",
+        ) {
             let pattern = regex_lite::Regex::new(ApiDuration::PATTERN).unwrap();
             let parsed = text.parse::<ApiDuration>();
-            prop_assert_eq!(pattern.is_match(&text), parsed.is_ok() || parsed == Err(InvalidDuration::TooLong));
+
+            prop_assert_eq!(
+                pattern.is_match(&text),
+                parsed.is_ok() || parsed == Err(InvalidDuration::TooLong)
+            );
         }
 
         #[test]

@@ -4,34 +4,36 @@ use std::fmt;
 
 use crate::pattern::is_match;
 
-/// Longest pattern, in characters.
+/// The maximum length of a pattern, in characters.
 const MAX_LENGTH: usize = 253;
 
-/// One segment is `*`, or characters of a key with single stars between them. Several slashes may stand in a row, as in URLs.
-/// `**` may only be the last segment.
+/// Matches a well-formed key pattern. A segment is either `*`, or key characters mixed with single
+/// stars. Slashes may be repeated, as in URLs. `**` is allowed only as the last segment.
 pub(crate) const GRAMMAR: &str = "^([*][*]|([*]|[*]?[^*/[:cntrl:]]([*]?[^*/[:cntrl:]])*[*]?)(/+([*]|[*]?[^*/[:cntrl:]]([*]?[^*/[:cntrl:]])*[*]?))*(/+[*][*])?)$";
-/// A `.` or `..` segment, which no key has.
+/// Matches a `.` or `..` segment, which a key cannot contain.
 pub(crate) const DOT_SEGMENT: &str = "(^|/)[.][.]?(/|$)";
 
 /// A pattern that selects keys.
 ///
-/// Slashes separate segments. `*` matches any characters, or none, within one segment; a segment that is only `*`
-/// matches any single segment. `**` matches one or more whole segments and may only be the last segment. All other
-/// characters match themselves, byte by byte.
+/// Slashes separate segments. `*` matches zero or more characters within one segment, so a segment
+/// that is only `*` matches any single segment. `**` matches one or more whole segments, and is
+/// allowed only as the last segment. All other characters match themselves, byte by byte.
 ///
-/// Matching takes time proportional to the length of the key times that of the pattern at worst, and does not allocate.
+/// Matching does not allocate. In the worst case, it takes time proportional to the key's length
+/// times the pattern's length.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub struct KeyPattern {
     text: Box<str>,
 }
 
-/// The reason why a text is not a key pattern.
+/// Why a string is not a valid key pattern.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum InvalidKeyPattern {
-    /// Empty or too long.
+    /// The pattern is empty or longer than 253 characters.
     #[error("a key pattern has 1 to 253 characters")]
     Length,
-    /// A control character, a slash at the start or the end, or `**` that is not a whole last segment.
+    /// The pattern contains a control character, starts or ends with a slash, or uses `**` other
+    /// than as the whole last segment.
     #[error(
         "a key pattern has no control character and no / at its start or end, and ** only as the last segment"
     )]
@@ -42,10 +44,11 @@ pub enum InvalidKeyPattern {
 }
 
 impl KeyPattern {
-    /// Compiles a pattern.
+    /// Validates `text` and creates a pattern from it.
     ///
     /// # Errors
-    /// [`InvalidKeyPattern`], for the same texts as the API server refuses in `spec.keys.allow`.
+    /// Returns a [`KeyPatternError`] for the same strings that the API server rejects in
+    /// `spec.keys.allow`.
     pub fn try_new(text: &str) -> Result<Self, InvalidKeyPattern> {
         if text.is_empty() || text.chars().count() > MAX_LENGTH {
             Err(InvalidKeyPattern::Length)
@@ -58,12 +61,12 @@ impl KeyPattern {
         }
     }
 
-    /// The text of the pattern.
+    /// Returns the pattern as it was written.
     pub fn as_str(&self) -> &str {
         &self.text
     }
 
-    /// Whether the pattern matches the key.
+    /// Returns whether the pattern matches the whole of `key`.
     pub fn matches(&self, key: &str) -> bool {
         let mut segments = key.split('/');
         for pattern in self.text.split('/') {
@@ -77,30 +80,38 @@ impl KeyPattern {
                 return false;
             }
         }
+
         segments.next().is_none()
     }
 }
 
-/// Greedy matching with one backtracking point: on a mismatch the last star takes one more byte.
+/// Matches one segment of a key against one segment of a pattern.
+///
+/// A star first matches nothing. On a mismatch, the most recent star consumes one more byte, and
+/// matching resumes after it. Earlier stars never need to be revisited.
 fn segment_matches(pattern: &[u8], segment: &[u8]) -> bool {
-    let (mut p, mut s) = (0, 0);
-    let mut retry: Option<(usize, usize)> = None;
-    while s < segment.len() {
-        if p < pattern.len() && pattern[p] == b'*' {
-            retry = Some((p, s));
-            p += 1;
-        } else if p < pattern.len() && pattern[p] == segment[s] {
-            p += 1;
-            s += 1;
-        } else if let Some((star, taken)) = retry {
-            retry = Some((star, taken + 1));
-            p = star + 1;
-            s = taken + 1;
+    let mut pattern_pos = 0;
+    let mut segment_pos = 0;
+    // The position of the most recent star, and the position in `segment` at which its match ends.
+    let mut backtrack: Option<(usize, usize)> = None;
+
+    while segment_pos < segment.len() {
+        if pattern_pos < pattern.len() && pattern[pattern_pos] == b'*' {
+            backtrack = Some((pattern_pos, segment_pos));
+            pattern_pos += 1;
+        } else if pattern_pos < pattern.len() && pattern[pattern_pos] == segment[segment_pos] {
+            pattern_pos += 1;
+            segment_pos += 1;
+        } else if let Some((star_pos, match_end)) = backtrack {
+            backtrack = Some((star_pos, match_end + 1));
+            pattern_pos = star_pos + 1;
+            segment_pos = match_end + 1;
         } else {
             return false;
         }
     }
-    pattern[p..].iter().all(|byte| *byte == b'*')
+
+    pattern[pattern_pos..].iter().all(|byte| *byte == b'*')
 }
 
 impl fmt::Display for KeyPattern {
@@ -121,7 +132,7 @@ mod tests {
 
     #[test]
     fn stars_stay_in_their_segment() {
-        for (text, takes, refuses) in [
+        for (text, matching_keys, other_keys) in [
             (
                 "account/*",
                 vec!["account/42", "account/x.y"],
@@ -156,11 +167,11 @@ mod tests {
             ("plain", vec!["plain"], vec!["plain/x", "plai", "plainer"]),
         ] {
             let pattern = pattern(text);
-            for key in takes {
-                assert!(pattern.matches(key), "{text} takes {key}");
+            for key in matching_keys {
+                assert!(pattern.matches(key), "{text} should match {key}");
             }
-            for key in refuses {
-                assert!(!pattern.matches(key), "{text} refuses {key}");
+            for key in other_keys {
+                assert!(!pattern.matches(key), "{text} should not match {key}");
             }
         }
     }
@@ -168,6 +179,7 @@ mod tests {
     #[test]
     fn refuses_what_cannot_compile() {
         use InvalidKeyPattern::*;
+
         let long = "a".repeat(254);
         for (text, error) in [
             ("", Length),
@@ -191,21 +203,24 @@ mod tests {
         }
     }
 
-    /// An equivalent regular expression, as the reference.
+    /// Translates a pattern to an equivalent regular expression, as a reference implementation.
     fn reference(text: &str) -> regex_lite::Regex {
-        let (head, rest) = match text.strip_suffix("**") {
+        let (head, tail) = match text.strip_suffix("**") {
             Some(head) => (head, ".*"),
             None => (text, ""),
         };
         let head = head.replace('.', "[.]").replace('*', "[^/]*");
-        regex_lite::Regex::new(&format!("^{head}{rest}$")).unwrap()
+        regex_lite::Regex::new(&format!("^{head}{tail}$")).unwrap()
     }
 
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(2_000))]
 
         #[test]
-        fn matches_as_the_reference_does(text in "[ab*]{1,4}(/[ab.*]{1,4}){0,2}(/[*][*])?", key in "[ab.]{1,5}(/[ab]{1,4}){0,3}") {
+        fn matches_as_the_reference_does(
+            text in "[ab*]{1,4}(/[ab.*]{1,4}){0,2}(/[*][*])?",
+            key in "[ab.]{1,5}(/[ab]{1,4}){0,3}",
+        ) {
             if let Ok(pattern) = KeyPattern::try_new(&text) {
                 prop_assert_eq!(pattern.matches(&key), reference(&text).is_match(&key));
             }

@@ -11,33 +11,37 @@ use crate::rule::condition::{At, Test::Matches};
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 pub struct Keys {
-    /// Prefix of each key's name at the backend. Default empty: the policy's namespace and name, so that the keys of
-    /// two policies are always separate. Policies with the same prefix share their keys and exclude each other. Up to
-    /// 63 characters of letters, digits and ._:/@-, the first a letter, a digit or /.
+    /// Prefix of each key's name at the backend. Policies with the same prefix share their keys and
+    /// exclude each other. Up to 63 letters, digits and characters from `._:/@-`, starting with a
+    /// letter, a digit or `/`. Default empty, which uses the policy's namespace and name, so that
+    /// the keys of different policies never collide.
     #[schemars(
         length(max = 63),
         regex(pattern = "^([A-Za-z0-9/][A-Za-z0-9._:/@-]*)?$")
     )]
     pub prefix: String,
-    /// Keys that may be locked; any other key is refused. Slashes separate segments. A * matches any characters within
-    /// one segment, ** as the last segment matches one or more whole segments: account/* matches account/42, account/**
-    /// also account/42/card. 1 to 64 patterns of 1 to 253 characters. Default: the one pattern `**`, every key.
+    /// Patterns of the keys that may be locked. Any other key is refused. Slashes separate
+    /// segments. `*` matches any characters within one segment, and `**` as the last segment
+    /// matches one or more whole segments. For example, `account/*` matches `account/42`, and
+    /// `account/**` also matches `account/42/card`. 1 to 64 patterns of 1 to 253 characters.
+    /// Default: the single pattern `**`, which allows every key.
     #[schemars(
         length(min = 1, max = 64),
         inner(length(min = 1, max = 253)),
         extend("x-kubernetes-list-type" = "set")
     )]
     pub allow: Vec<String>,
-    /// Maximum number of keys that one sidecar holds at a time with this policy; above it an acquire is refused with
-    /// 429. 1 to 100000. Default 10000.
+    /// Maximum number of keys that one sidecar may hold at a time under this policy. Further
+    /// acquires are refused with status 429. 1 to 100000. Default 10000.
     #[schemars(range(min = 1, max = 100_000))]
     pub max_held: u32,
-    /// Maximum number of callers that wait in one sidecar at a time with this policy; above it an acquire is refused
-    /// with 429. 1 to 100000. Default 10000.
+    /// Maximum number of callers that may wait in one sidecar at a time under this policy. Further
+    /// acquires are refused with status 429. 1 to 100000. Default 10000.
     #[schemars(range(min = 1, max = 100_000))]
     pub max_waiters: u32,
-    /// Maximum number of marks of finished runs that one sidecar has written and that still count; above it `once` is
-    /// refused with 429. 1 to 100000. Default 10000.
+    /// Maximum number of unexpired marks that one sidecar may have written. A mark records that a
+    /// run of the `once` operation has succeeded. Further runs are refused with status 429.
+    /// 1 to 100000. Default 10000.
     #[schemars(range(min = 1, max = 100_000))]
     pub max_marks: u32,
 }

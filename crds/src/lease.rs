@@ -1,4 +1,4 @@
-//! `spec.lease`: how long leases live and how they are renewed.
+//! `spec.lease`: how long leases last and how they are renewed.
 
 use pawl_lock::Ttl;
 use schemars::JsonSchema;
@@ -11,47 +11,55 @@ use crate::rule::condition::{has, not_longer, not_shorter};
 
 const MIN_TTL: u64 = Ttl::MIN.as_millis() as u64;
 
-/// The default for the renewal of a lease.
+/// Who renews a lease, unless the caller specifies otherwise.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize, JsonSchema)]
 pub enum Renew {
-    /// The sidecar renews, until release, `maxHold` or `idle`.
+    /// The sidecar renews the lease until it is released or reaches `maxHold` or `idle`.
     #[default]
     Auto,
-    /// The application renews, with `POST /v1/leases/{leaseId}/renew`.
+    /// The application renews the lease with `POST /v1/leases/{leaseId}/renew`.
     Manual,
 }
 
-/// How long leases live and how they are renewed. All times are durations such as `250ms`, `10s` or `1h30m`.
+/// How long leases last and how they are renewed. All times are durations such as `250ms`, `10s` or
+/// `1h30m`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 pub struct Lease {
-    /// Time to live of a lease when the caller does not say: after a crash of the holder the key is free again this
-    /// long after the last renewal. 100ms to 1h, at most maxTtl. Some backends have a higher minimum: etcd and
-    /// zookeeper 1s, kubernetes and bucket 5s. Default 10s.
+    /// Time to live of a lease if the caller does not specify one. If the holder crashes, the key
+    /// becomes free this long after the last renewal. 100ms to 1h, and at most `maxTtl`. Some
+    /// backends have a higher minimum: 1s for etcd and zookeeper, 5s for kubernetes and bucket.
+    /// Default 10s.
     pub ttl: ApiDuration,
-    /// Longest time to live that a caller may ask for. ttl to 1h. Default 5m.
+    /// Maximum time to live that a caller may request. Between `ttl` and 1h. Default 5m.
     pub max_ttl: ApiDuration,
-    /// Default for the renewal of a lease: Auto (the sidecar, every third of the ttl, until release,
-    /// maxHold or idle) or Manual (the application). Default Auto.
+    /// Who renews a lease if the caller does not specify it. With Auto, the sidecar renews every
+    /// third of the ttl, until the lease is released or reaches `maxHold` or `idle`. With Manual,
+    /// the application renews. Default Auto.
     pub renew: Renew,
-    /// Maximum lifetime of a lease, including renewals; then it ends even if it is in use or an event stream holds it.
-    /// ttl to 24h. Absent: no limit.
+    /// Maximum lifetime of a lease, including renewals. After this time the lease expires, even if
+    /// it is in use or has an open event stream. Between `ttl` and 24h. If unset, there is no
+    /// limit.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub max_hold: Option<ApiDuration>,
-    /// Time after the grant of an exclusive lease for which its key stays closed, even after a release. It raises a
-    /// shorter ttl. At most maxTtl. Absent: none.
+    /// Minimum time for which a key stays locked after an exclusive lease was granted, even if the
+    /// lease is released earlier. A shorter ttl is raised to this value. At most `maxTtl`. If
+    /// unset, there is no minimum.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub min_hold: Option<ApiDuration>,
-    /// Pause before a key is granted again after its holder was lost (not after a release), so that writes of the lost
-    /// holder that are still in flight can arrive first. 0s to 10m. Default 0s: none.
+    /// Delay before a key is granted again after its holder was lost, so that the lost holder's
+    /// in-flight writes can arrive first. It does not apply after a release. 0s to 10m. Default 0s
+    /// (no delay).
     pub lock_delay: ApiDuration,
-    /// How long a sidecar keeps an idle key at the backend after its last lease has ended, so that the next lease of
-    /// the key needs no round trip. It does so only for a key that it acquired again within this time, and only while
-    /// no other sidecar wants the key. 0s to 1m. Default 1s.
+    /// How long a sidecar keeps holding an idle key at the backend after the key's last lease has
+    /// ended, so that the next lease needs no round trip. A sidecar retains a key only if it has
+    /// reacquired it within this time, and only while no other sidecar wants it. 0s to 1m.
+    /// Default 1s.
     pub retain: ApiDuration,
-    /// A lease that the sidecar renews is no longer renewed when no call has named it for this long, because the
-    /// application has probably died or hangs. Does not apply while an event stream of the lease is open, or the process
-    /// that it is bound to runs. 1s to 24h, at most maxHold. Absent: 10m for a lease without maxHold, else no limit.
+    /// The sidecar stops renewing a lease when no request has referred to it for this long, because
+    /// the application has probably died or hung. This does not apply while the lease has an open
+    /// event stream, or is bound to a running process. 1s to 24h, and at most `maxHold`. If unset,
+    /// the limit is 10m for a lease without `maxHold`, and other leases have no limit.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub idle: Option<ApiDuration>,
 }

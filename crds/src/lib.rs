@@ -1,22 +1,29 @@
-//! Pawl's Kubernetes API: [`LockPolicy`], and the names of labels and annotations on pods.
+//! Pawl's Kubernetes API: the [`LockPolicy`] resource, and the names of the labels and annotations
+//! on pods.
 //!
-//! Four things are derived from the types in this crate, so that they cannot diverge: the custom resource definition
-//! (`crds/lockpolicies.pawl.dev.yaml`), its reference (`docs/policy.md`), the parser for the sidecar's directory of
-//! policies, and the operator's view of the API server. The two files are golden: a test fails when they differ from
-//! the types, and `make bless` regenerates them.
+//! The types in this crate are the single source for:
+//!
+//! - the custom resource definition (CRD), `crds/lockpolicies.pawl.dev.yaml`;
+//! - the field reference, `docs/policy.md`;
+//! - the parser for the sidecar's policy files;
+//! - the operator's view of the policies in the API server.
+//!
+//! The CRD and the reference are golden files: a test fails when they differ from the types, and
+//! `make bless` regenerates them.
 //!
 //! # Invariants
-//! - A document means the same wherever it is read. Defaults come from the `Default` impls, which also provide the
-//!   schema's defaults. Bounds are checked against the generated schema. Each cross-field rule is written once, from
-//!   conditions that have a CEL text and evaluate themselves, and one table of cases tests that both agree.
-//! - Everything is bounded: each string has a maximum length, each list a maximum size, each number a range, so that
-//!   the API server can estimate the cost of each rule.
-//! - Policies contain no secrets: passwords in URLs are refused, Secrets are referred to by name, in the policy's own
-//!   namespace, and no message repeats a value.
+//! - A policy means the same to the API server, the operator and the sidecar. The `Default` impls
+//!   also provide the schema's defaults, and bounds are checked against the generated schema. Each
+//!   cross-field rule is written once, from conditions that exist both as CEL and as Rust, and a
+//!   table of test cases checks that the two forms agree.
+//! - Everything is bounded, so that the API server can estimate the cost of each rule: every string
+//!   has a maximum length, every list a maximum size and every number a range.
+//! - Policies contain no secrets. Passwords in URLs are rejected, Secrets are referenced by name
+//!   within the policy's own namespace, and error messages do not quote values.
 //!
 //! # Must not depend on
-//! A runtime, a client, a driver, or any other crate of this workspace but `pawl-lock`, whose profiles of the backends give the
-//! bounds of a policy. `kube` is used without its client.
+//! An async runtime, a client, a driver, or any crate of this workspace except `pawl-lock`, whose
+//! backend profiles determine some of a policy's bounds. `kube` is used without its client.
 
 mod acquire;
 mod address;

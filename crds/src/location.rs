@@ -1,51 +1,59 @@
-//! Where a policy stores its keys, and which changes of that place are refused.
+//! Where a policy stores its keys, and which changes to that location are forbidden.
 //!
-//! Sidecars read a change at different times, some seconds apart, or not at all while they are cut off. If the change leads to
-//! another server, one key has two holders in between: one at each server. With purpose `Correctness` such a change is therefore
-//! refused: by the API server (the rules below are part of the definition), by the operator and by a running sidecar.
+//! Sidecars pick up a policy change at different times: seconds apart, or not at all while they are
+//! disconnected. If the change points to another server, a key can meanwhile have two holders, one
+//! on each server. Such a change is therefore forbidden when the purpose is `Correctness`
+//! (invariant: One backend for each key). The API server enforces this with the CEL rules below,
+//! and the operator and running sidecars enforce it too.
 
 use kube::core::{Reason, Rule as CelRule};
 use serde::{Deserialize, Serialize};
 
 use crate::{Backend, Chosen, Purpose, Violation};
 
-/// Where a policy stores its keys, and the purpose, which decides whether that may change.
+/// Where a policy stores its keys, together with its purpose, which determines whether that
+/// location may change.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct StorageLocation {
-    /// `spec.purpose`.
+    /// The policy's `spec.purpose`.
     pub purpose: Purpose,
-    /// `spec.backend`.
+    /// The policy's `spec.backend`.
     pub backend: Backend,
-    /// `spec.keys.prefix`.
+    /// The policy's `spec.keys.prefix`.
     pub prefix: String,
 }
 
 impl StorageLocation {
-    /// The reasons why a policy that is served here must not be served at `next`. Empty if the change is allowed.
+    /// Returns the reasons why a policy must not move from this location to `next`. The result is
+    /// empty if the change is allowed.
     ///
-    /// A change of credentials, TLS or times keeps the place, and so does a change of some addresses of the same
-    /// cluster. So does a change of the purpose alone: a policy that is changed in two steps, first the purpose, is not
-    /// protected.
+    /// Changing credentials, TLS settings or timeouts is allowed, and so is changing some of the
+    /// addresses of a cluster. Changing only the purpose is allowed too, so the check can be
+    /// bypassed in two steps: first the purpose, then the server.
     pub fn forbids(&self, next: &Self) -> Vec<Violation> {
         if self.purpose != Purpose::Correctness && next.purpose != Purpose::Correctness {
             return Vec::new();
         }
-        let broken = rules().into_iter().filter(|rule| !(rule.stays)(self, next));
-        broken
+
+        rules()
+            .into_iter()
+            .filter(|rule| !(rule.stays)(self, next))
             .map(|rule| Violation::new(format!("spec.{}", rule.field), rule.message))
             .collect()
     }
 }
 
-/// A rule over a policy and its successor, `oldSelf` and `self` in the CEL text.
+/// A rule that compares a policy before and after a change (`oldSelf` and `self` in CEL).
 struct Rule {
     field: &'static str,
     message: String,
     cel: String,
+    /// The Rust equivalent of `cel`. Takes the old location, then the new one.
     stays: fn(&StorageLocation, &StorageLocation) -> bool,
 }
 
+/// The end of each rule's message, which explains the restriction and what to do instead.
 const WAY_OUT: &str = "with purpose Correctness, since sidecars read a change at different times and one key would have two holders: \
      delete the policy and create it anew, then the operator waits until the leases of the old one have ended";
 
@@ -66,70 +74,90 @@ fn rules() -> Vec<Rule> {
     ]
 }
 
-/// The rules for the schema of `spec`. They use `oldSelf`, so the API server evaluates them on updates only.
+/// Returns the CEL rules for the schema of `spec`. They use `oldSelf`, so the API server evaluates
+/// them only on updates.
 pub(crate) fn cel_rules() -> impl Iterator<Item = CelRule> {
-    let neither = "self.purpose != 'Correctness' && oldSelf.purpose != 'Correctness'";
+    let neither_is_correctness =
+        "self.purpose != 'Correctness' && oldSelf.purpose != 'Correctness'";
     rules().into_iter().map(move |rule| {
-        CelRule::new(format!("({neither}) || ({})", rule.cel))
+        CelRule::new(format!("({neither_is_correctness}) || ({})", rule.cel))
             .message(rule.message.as_str())
             .reason(Reason::FieldValueForbidden)
             .field_path(format!(".{}", rule.field))
     })
 }
 
-/// Matches the name of a Postgres database with its slash, and the socket that may follow it.
+/// Matches the end of a Postgres URL: the slash, the database name, and any socket parameters.
 const DATABASE: &str = "/[A-Za-z0-9_-]+([?].*)?$";
-/// Matches the servers before it, without the scheme and the user's name. Matches the empty string for a socket.
+/// Matches the server list that precedes the database name, without the scheme and the user name.
+/// In a socket URL, it matches the empty string.
 const SERVERS: &str = "[^/@]*";
-/// Matches host and port.
+/// Matches the host and port at the end of an etcd URL.
 const ADDRESS: &str = "[^/]+$";
 
-/// Only backends of class Safe are compared, because a policy for Correctness has no other.
+/// Returns the CEL equivalent of [`is_same_server`].
+///
+/// Only backends of class Safe are compared, because a `Correctness` policy cannot use any other.
 fn same_server() -> String {
-    let both = |kind: &str, same: &str| {
-        format!("(has(self.backend.{kind}) && has(oldSelf.backend.{kind}){same})")
+    let both_use = |kind: &str, extra_conditions: &str| {
+        format!("(has(self.backend.{kind}) && has(oldSelf.backend.{kind}){extra_conditions})")
     };
-    // Servers of a cluster may be added and replaced, so one common server is enough.
+
+    // The servers of a cluster may be added and replaced, so one server in common is enough.
     let servers = |policy: &str| {
         format!(
             "{policy}.backend.postgres.url.find('{SERVERS}{DATABASE}').split('/')[0].split(',')"
         )
     };
-    let (new, old) = (servers("self"), servers("oldSelf"));
+    let new_servers = servers("self");
+    let old_servers = servers("oldSelf");
     let postgres = format!(
         " && self.backend.postgres.url.find('{DATABASE}') == oldSelf.backend.postgres.url.find('{DATABASE}')\
-         \x20&& {new}.exists(x, x in {old})\
+         \x20&& {new_servers}.exists(x, x in {old_servers})\
          \x20&& self.backend.postgres.schema == oldSelf.backend.postgres.schema"
     );
+
     let etcd = format!(
         " && self.backend.etcd.endpoints.exists(x, oldSelf.backend.etcd.endpoints.exists(y, x.find('{ADDRESS}') == y.find('{ADDRESS}')))"
     );
+
     let zookeeper = " && self.backend.zookeeper.chroot == oldSelf.backend.zookeeper.chroot\
          \x20&& self.backend.zookeeper.servers.exists(x, x in oldSelf.backend.zookeeper.servers)";
-    let field = |policy: &str, name: &str| {
+
+    let bucket_field = |policy: &str, name: &str| {
         format!("(has({policy}.backend.bucket.{name}) ? {policy}.backend.bucket.{name} : '')")
     };
-    let bucket = ["url", "endpoint"]
-        .map(|name| format!(" && {} == {}", field("self", name), field("oldSelf", name)));
+    let bucket = ["url", "endpoint"].map(|name| {
+        format!(
+            " && {} == {}",
+            bucket_field("self", name),
+            bucket_field("oldSelf", name)
+        )
+    });
+
     [
-        both("postgres", &postgres),
-        both("etcd", &etcd),
-        both("zookeeper", zookeeper),
-        both("kubernetes", ""),
-        both("bucket", &bucket.concat()),
+        both_use("postgres", &postgres),
+        both_use("etcd", &etcd),
+        both_use("zookeeper", zookeeper),
+        both_use("kubernetes", ""),
+        both_use("bucket", &bucket.concat()),
     ]
     .join(" || ")
 }
 
+/// Returns whether two backends store their keys in the same place.
 fn is_same_server(old: &Backend, new: &Backend) -> bool {
     match (old.chosen(), new.chosen()) {
         (Some(Chosen::Postgres(old)), Some(Chosen::Postgres(new))) => {
             is_same_database(&old.url, &new.url) && old.schema == new.schema
         }
         (Some(Chosen::Etcd(old)), Some(Chosen::Etcd(new))) => {
-            let is_old =
-                |url: &String| old.endpoints.iter().any(|old| address(old) == address(url));
-            new.endpoints.iter().any(is_old)
+            let was_listed = |url: &String| {
+                old.endpoints
+                    .iter()
+                    .any(|old_url| address(old_url) == address(url))
+            };
+            new.endpoints.iter().any(was_listed)
         }
         (Some(Chosen::Zookeeper(old)), Some(Chosen::Zookeeper(new))) => {
             old.chroot == new.chroot
@@ -146,18 +174,23 @@ fn is_same_server(old: &Backend, new: &Backend) -> bool {
     }
 }
 
-/// Whether two URLs name the same database and have at least one server in common.
-fn is_same_database(old: &str, new: &str) -> bool {
-    let ((old_servers, old), (new_servers, new)) = (database(old), database(new));
+/// Returns whether two Postgres URLs name the same database and have at least one server in common.
+fn is_same_database(old_url: &str, new_url: &str) -> bool {
+    let (old_servers, old_database) = database(old_url);
+    let (new_servers, new_database) = database(new_url);
+
     let is_common = |server| new_servers.split(',').any(|new| new == server);
-    old == new && old_servers.split(',').any(is_common)
+    old_database == new_database && old_servers.split(',').any(is_common)
 }
 
-/// Splits a URL into its servers, and its database with the socket that may follow it.
+/// Splits a Postgres URL into its server list and its database name, including any socket
+/// parameters.
 fn database(url: &str) -> (&str, &str) {
-    let rest = url.split_once("://").map_or(url, |(_, rest)| rest);
-    let place = rest.rsplit_once('@').map_or(rest, |(_, place)| place);
-    place.split_once('/').unwrap_or((place, ""))
+    let after_scheme = url.split_once("://").map_or(url, |(_, rest)| rest);
+    let after_user = after_scheme
+        .rsplit_once('@')
+        .map_or(after_scheme, |(_, rest)| rest);
+    after_user.split_once('/').unwrap_or((after_user, ""))
 }
 
 fn address(url: &str) -> &str {

@@ -1,6 +1,6 @@
-//! Names that other objects use: labels, annotations, environment variables, files.
+//! Well-known names and limits: labels, annotations, environment variables and files.
 //!
-//! They are part of the API: renaming one breaks running pods.
+//! These names are part of the API. Renaming one breaks running pods.
 
 /// API version, without the group.
 pub const VERSION: &str = "v1alpha1";
@@ -10,60 +10,67 @@ pub const API_VERSION: &str = "pawl.dev/v1alpha1";
 pub const KIND: &str = "LockPolicy";
 /// Field manager of the objects that the operator applies.
 pub const FIELD_MANAGER: &str = "pawl-operator";
-/// Namespace of a document that does not name one, as for `kubectl apply` without a context.
+/// Namespace of a document that does not specify one, as with `kubectl apply` without a context.
 pub const DEFAULT_NAMESPACE: &str = "default";
-/// Maximum length of a policy's name, in bytes. The name is used in object, volume and directory names.
+/// Maximum length of a policy's name, in bytes. The name is used in object, volume and directory
+/// names.
 pub const MAX_POLICY_NAME: usize = 63;
 
-/// Labels.
+/// Labels on pods and on the objects that Pawl creates.
 pub mod labels {
     /// On a pod: `"true"` requests the sidecar. The webhook ignores all other pods.
     pub const INJECT: &str = "pawl.dev/inject";
-    /// On a rendered `ConfigMap`: the policy that it contains. On a Lease of the backend `kubernetes`: the policy of
-    /// its key.
+    /// On a rendered `ConfigMap`: the name of the policy that it contains. On a Lease of the
+    /// `kubernetes` backend: the policy that its key belongs to.
     pub const POLICY: &str = "pawl.dev/policy";
     /// On all objects that the operator creates; the value is [`super::FIELD_MANAGER`].
     pub const MANAGED_BY: &str = "app.kubernetes.io/managed-by";
 }
 
-/// Annotations, all on pods.
+/// Annotations on pods.
 pub mod annotations {
-    /// Set by the user: the policies that the pod may use, separated by commas, at most
-    /// [`super::MAX_POLICIES_PER_POD`], all in the pod's namespace.
+    /// Set by the user: a comma-separated list of up to [`super::MAX_POLICIES_PER_POD`] policies
+    /// that the pod may use. They must be in the pod's namespace.
     pub const POLICIES: &str = "pawl.dev/policies";
     /// Set by the user: port of the lock API on the loopback interface, 1024 to 65535. Default
     /// [`super::DEFAULT_PORT`].
     pub const PORT: &str = "pawl.dev/port";
-    /// Set by the user: port of the admin server, 1024 to 65535. Default [`super::DEFAULT_ADMIN_PORT`].
+    /// Set by the user: port of the admin server, 1024 to 65535. Default
+    /// [`super::DEFAULT_ADMIN_PORT`].
     pub const ADMIN_PORT: &str = "pawl.dev/admin-port";
     /// Set by the user: image of the sidecar, instead of the operator's default.
     pub const IMAGE: &str = "pawl.dev/image";
-    /// Set by the user: resources of the sidecar, JSON as in a container (`{"requests":{"cpu":"10m"}}`). Takes
-    /// precedence over `spec.sidecar.resources` of the policies.
+    /// Set by the user: the sidecar's resources, as JSON in the format of a container's resources
+    /// (`{"requests":{"cpu":"10m"}}`). Takes precedence over the policies'
+    /// `spec.sidecar.resources`.
     pub const RESOURCES: &str = "pawl.dev/resources";
-    /// Set by the user: `"true"` mounts a Unix socket of the lock API into the application's containers.
+    /// Set by the user: `"true"` mounts a Unix socket for the lock API into the application's
+    /// containers.
     pub const SOCKET: &str = "pawl.dev/socket";
-    /// Set by the user: `"true"` mounts the program `pawl` into the application's containers.
+    /// Set by the user: `"true"` mounts the `pawl` binary into the application's containers.
     pub const CLI: &str = "pawl.dev/cli";
-    /// Set by the user: `"true"` excludes the ports of the backends from the service mesh. Needed for meshes whose
-    /// proxy is an ordinary container, because it runs neither before the sidecar's first request nor until its last.
+    /// Set by the user: `"true"` excludes the backends' ports from the service mesh. This is needed
+    /// if the mesh's proxy is a regular container, because such a proxy starts after the sidecar's
+    /// first request and stops before its last.
     pub const BYPASS_MESH: &str = "pawl.dev/bypass-mesh";
     /// Set by the webhook: version of the injected sidecar. Marks the pod as injected.
     pub const INJECTED: &str = "pawl.dev/injected";
-    /// Set by the operator on a bound pod when a policy's `ConfigMap` has changed: the checksum of the rendered
-    /// policies. The change of the pod makes the kubelet refresh the mount at once instead of within a minute.
+    /// Set by the operator on a bound pod when a policy's `ConfigMap` has changed: the checksum of
+    /// the rendered policies. Updating the pod makes the kubelet refresh the mount immediately
+    /// instead of within a minute.
     pub const POLICY_SUM: &str = "pawl.dev/policy-sum";
-    /// Set by the operator on a bound pod after a container of the application was restarted: since when the oldest of
-    /// the application's processes runs, or when the last one ended (RFC 3339). The sidecar reads it in
+    /// Set by the operator on a bound pod after an application container has restarted: an RFC 3339
+    /// timestamp. It is the start time of the oldest running application container or, if none is
+    /// running, the time at which the last one exited. The sidecar reads it from
     /// [`super::RESTARTED_FILE`].
     pub const RESTARTED: &str = "pawl.dev/restarted";
 }
 
 /// Environment variables of the sidecar and of the application's containers.
 pub mod env {
-    /// Sidecar: directory of policies, one file each.
+    /// Sidecar: the policy directory, which has one file per policy.
     pub const POLICIES: &str = "PAWL_POLICIES";
-    /// Sidecar: directory of secrets, one directory for each policy.
+    /// Sidecar: the secrets directory, which has one subdirectory per policy.
     pub const SECRETS: &str = "PAWL_SECRETS";
     /// Sidecar: address of the lock API.
     pub const LISTEN: &str = "PAWL_LISTEN";
@@ -71,11 +78,12 @@ pub mod env {
     pub const ADMIN: &str = "PAWL_ADMIN";
     /// Sidecar: path of the Unix socket.
     pub const SOCKET: &str = "PAWL_SOCKET";
-    /// Sidecar: the file that it copies the program `pawl` to.
+    /// Sidecar: the path to which it copies the `pawl` binary.
     pub const COPY_CLI: &str = "PAWL_COPY_CLI";
-    /// Sidecar: whether leases `lapse` or can be released (`release`) after SIGTERM; `release` when injected.
+    /// Sidecar: what happens to leases after SIGTERM. With `lapse` they expire, and with `release`
+    /// they can be released. Injected sidecars use `release`.
     pub const ON_TERM: &str = "PAWL_ON_TERM";
-    /// Sidecar: display name of the holder; the pod's name when injected.
+    /// Sidecar: the holder's display name. Injected sidecars use the pod's name.
     pub const IDENTITY: &str = "PAWL_IDENTITY";
     /// Application: base URL of the lock API.
     pub const URL: &str = "PAWL_URL";
@@ -83,27 +91,28 @@ pub mod env {
     pub const TOKEN_FILE: &str = "PAWL_TOKEN_FILE";
 }
 
-/// Files of one policy in the directory of secrets. The webhook projects the Secrets that the policy names to these
-/// files; without a cluster, create them by hand.
+/// File names in a policy's subdirectory of the secrets directory. The webhook projects the Secrets
+/// that the policy references into these files. Outside Kubernetes, create them by hand.
 pub mod secret_files {
-    /// From `credentialsSecretRef`: user name at the backend; if absent, the backend's default user.
+    /// From `credentialsSecretRef`: the user name for the backend. If the file is missing, the
+    /// backend's default user is used.
     pub const USERNAME: &str = "username";
-    /// From `credentialsSecretRef`: password at the backend.
+    /// From `credentialsSecretRef`: the password for the backend.
     pub const PASSWORD: &str = "password";
-    /// From `sentinel.credentialsSecretRef`: user name at the Sentinels.
+    /// From `sentinel.credentialsSecretRef`: the user name for the Sentinels.
     pub const SENTINEL_USERNAME: &str = "sentinel-username";
-    /// From `sentinel.credentialsSecretRef`: password at the Sentinels.
+    /// From `sentinel.credentialsSecretRef`: the password for the Sentinels.
     pub const SENTINEL_PASSWORD: &str = "sentinel-password";
-    /// From `tls.caSecretRef`: certificates of the trusted authorities, PEM.
+    /// From `tls.caSecretRef`: the trusted CA certificates, in PEM format.
     pub const CA_CERTIFICATE: &str = "ca.crt";
-    /// From `tls.clientCertSecretRef`: the client certificate chain, PEM.
+    /// From `tls.clientCertSecretRef`: the client certificate chain, in PEM format.
     pub const CLIENT_CERTIFICATE: &str = "tls.crt";
-    /// From `tls.clientCertSecretRef`: the client's private key, PEM.
+    /// From `tls.clientCertSecretRef`: the client's private key, in PEM format.
     pub const CLIENT_KEY: &str = "tls.key";
 }
 
-/// File in the directory of policies with the value of [`annotations::RESTARTED`]. Without a cluster, write it after each
-/// restart of the application.
+/// The file in the policy directory that contains the value of [`annotations::RESTARTED`]. Outside
+/// Kubernetes, write it after each restart of the application.
 pub const RESTARTED_FILE: &str = "restarted";
 /// Name of the injected container.
 pub const SIDECAR_CONTAINER: &str = "pawl-sidecar";

@@ -1,4 +1,4 @@
-//! `LockPolicy`: the resource, its spec, and the rules between the fields of the spec.
+//! The `LockPolicy` resource, and the validation rules that span several sections of its spec.
 
 use kube::CustomResource;
 use pawl_lock::profile::{BackendProfile, SafetyClass};
@@ -13,7 +13,7 @@ use crate::{
     StorageLocation,
 };
 
-/// The backend that keeps the locks, how long leases live, and which keys may be locked.
+/// Which backend stores the locks, how long leases last, and which keys may be locked.
 #[derive(CustomResource, Clone, PartialEq, Debug, Serialize, Deserialize, JsonSchema)]
 #[kube(
     group = "pawl.dev",
@@ -65,15 +65,16 @@ use crate::{
     )
 )]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
-#[schemars(transform = crate::schema::spec)]
+#[schemars(transform = crate::schema::make_structural_with_rules)]
 pub struct LockPolicySpec {
-    /// The cost of a second holder of a lock: Efficiency (work is done twice) or Correctness (data is damaged).
-    /// Correctness needs a backend of class Safe: postgres, etcd, zookeeper, kubernetes or bucket. Default Efficiency.
+    /// What is at stake if a lock ever has two holders: Efficiency (work is done twice) or
+    /// Correctness (data is corrupted). Correctness requires a backend of class Safe: postgres,
+    /// etcd, zookeeper, kubernetes or bucket. Default Efficiency.
     #[serde(default)]
     pub purpose: Purpose,
-    /// The backend that keeps the locks. Exactly one field is set.
+    /// The backend that stores the locks. Exactly one field must be set.
     pub backend: Backend,
-    /// How long leases live and how they are renewed.
+    /// How long leases last and how they are renewed.
     #[serde(default)]
     pub lease: Lease,
     /// How callers queue for a key.
@@ -82,31 +83,33 @@ pub struct LockPolicySpec {
     /// Which keys may be locked, and how many at a time.
     #[serde(default)]
     pub keys: Keys,
-    /// Settings of the sidecar beside the application.
+    /// Settings of the sidecar that runs next to the application.
     #[serde(default)]
     pub sidecar: Sidecar,
 }
 
-/// The names of policies are DNS labels, because they are used in object, volume and directory names, in URLs, and in
-/// the annotation that lists policies.
+/// Policy names are DNS labels, because they appear in object, volume and directory names, in URLs,
+/// and in the annotation that lists a pod's policies.
 const NAME: &str = "^[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?$";
 pub(crate) const NAME_MESSAGE: &str =
     "must be 1 to 63 lower-case letters, digits and -, starting and ending with a letter or digit";
 
-/// Whether a policy may have this name: a DNS label of at most 63 bytes.
+/// Returns whether `name` is a valid policy name: a DNS label of at most 63 bytes.
 pub fn is_policy_name(name: &str) -> bool {
     is_match(NAME, name)
 }
 
-/// The rule has no path, because the schema of a resource does not include its metadata. So the message names the
-/// field.
+/// Returns the CEL rule for the policy's name.
+///
+/// The rule cannot have a field path, because a resource's schema does not include its metadata.
+/// The message names the field instead.
 pub(crate) fn name_rule() -> kube::core::Rule {
     let matches = Test::Matches(NAME.into()).cel("self.metadata.name");
     kube::core::Rule::new(matches).message(format!("metadata.name {NAME_MESSAGE}").as_str())
 }
 
 impl LockPolicySpec {
-    /// Where the policy stores its keys.
+    /// Returns where the policy stores its keys.
     pub fn place(&self) -> StorageLocation {
         StorageLocation {
             purpose: self.purpose,
@@ -116,9 +119,11 @@ impl LockPolicySpec {
     }
 }
 
+/// Returns the rules that relate different sections of the spec to each other.
 pub(crate) fn rules() -> Vec<Rule> {
-    let disks = "each renewal waits for a majority's disks";
+    let quorum_write_reason = "each renewal waits for a majority's disks";
     let unless_redlock = |condition| !has("backend.redlock") | condition;
+
     vec![
         not_for_correctness(
             SafetyClass::BestEffort,
@@ -145,8 +150,8 @@ pub(crate) fn rules() -> Vec<Rule> {
             unless_redlock(!has(NODE_TIMEOUT) | is_fifth_of_ttl(NODE_TIMEOUT)),
             "must be at most a fifth of lease.ttl",
         ),
-        shortest_ttl(&BackendProfile::ETCD, disks),
-        shortest_ttl(&BackendProfile::ZOOKEEPER, disks),
+        shortest_ttl(&BackendProfile::ETCD, quorum_write_reason),
+        shortest_ttl(&BackendProfile::ZOOKEEPER, quorum_write_reason),
         shortest_ttl(
             &BackendProfile::KUBERNETES,
             "each renewal is a write to the API server",
@@ -157,38 +162,46 @@ pub(crate) fn rules() -> Vec<Rule> {
 
 const NODE_TIMEOUT: &str = "backend.redlock.nodeTimeout";
 
-/// The policy uses one of the backends with such a profile.
-fn uses(is_such: impl Fn(BackendProfile) -> bool) -> Condition {
-    let kinds = BackendKind::ALL
+/// Returns the condition that the policy's backend has a profile that satisfies `predicate`.
+fn uses(predicate: impl Fn(BackendProfile) -> bool) -> Condition {
+    BackendKind::ALL
         .into_iter()
-        .filter(|kind| is_such(kind.profile()));
-    let any = kinds
+        .filter(|kind| predicate(kind.profile()))
         .map(|kind| has(format!("backend.{kind}")))
-        .reduce(|a, b| a | b);
-    any.expect("a rule is about at least one backend")
+        .reduce(|a, b| a | b)
+        .expect("the predicate matches at least one backend")
 }
 
+/// Returns a rule that forbids backends of `class` when the purpose is `Correctness`.
 fn not_for_correctness(class: SafetyClass, reason: &str) -> Rule {
     let condition = is_not("purpose", "Correctness") | !uses(|profile| profile.class == class);
-    let safe =
+    let requirement =
         "Correctness needs a backend of class Safe (postgres, etcd, zookeeper, kubernetes, bucket)";
-    Rule::new("purpose", condition, format!("{safe}: {reason}")).forbidden()
+    Rule::new("purpose", condition, format!("{requirement}: {reason}")).forbidden()
 }
 
-/// CEL cannot multiply durations.
+/// Returns the condition that the duration at `path` is at most a fifth of `lease.ttl`.
 fn is_fifth_of_ttl(path: &'static str) -> Condition {
+    // CEL cannot multiply durations, so add the value five times.
     let sum = vec![format!("duration(self.{path})"); 5].join(" + ");
+
     Condition::new(format!("{sum} <= duration(self.lease.ttl)"), move |spec| {
         millis(spec, path).map(|time| 5 * time) <= millis(spec, "lease.ttl")
     })
 }
 
+/// Returns a rule that enforces the minimum `lease.ttl` of a backend.
 fn shortest_ttl(profile: &BackendProfile, reason: &str) -> Rule {
-    let (name, least) = (profile.name, u64::from(profile.min_ttl.as_millis()));
-    let shown = ApiDuration::from_millis(least);
-    let cel = format!("duration(self.lease.ttl) >= duration('{shown}')");
-    let is_long = Condition::new(cel, move |spec| millis(spec, "lease.ttl") >= Some(least));
-    let condition = !has(format!("backend.{name}")) | is_long;
-    let message = format!("must be at least {shown} with {name}: {reason}");
+    let name = profile.name;
+    let min_millis = u64::from(profile.min_ttl.as_millis());
+    let min_ttl = ApiDuration::from_millis(min_millis);
+
+    let cel = format!("duration(self.lease.ttl) >= duration('{min_ttl}')");
+    let is_long_enough = Condition::new(cel, move |spec| {
+        millis(spec, "lease.ttl") >= Some(min_millis)
+    });
+
+    let condition = !has(format!("backend.{name}")) | is_long_enough;
+    let message = format!("must be at least {min_ttl} with {name}: {reason}");
     Rule::new("lease.ttl", condition, message)
 }

@@ -1,14 +1,14 @@
-//! `spec.purpose`: the cost of a second holder.
+//! `spec.purpose`: why the application takes locks.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-/// The cost of a second holder of a lock.
+/// What is at stake if a lock ever has two holders.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize, JsonSchema)]
 pub enum Purpose {
-    /// Work is done twice.
+    /// A second holder only causes work to be done twice.
     #[default]
     Efficiency,
-    /// Data is damaged.
+    /// A second holder can corrupt data.
     Correctness,
 }

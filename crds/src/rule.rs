@@ -1,8 +1,10 @@
-//! The rules between fields: CEL for the API server, and the same verdict for readers without one.
+//! Validation rules that go beyond the schema's bounds. Each rule exists as CEL for the API server,
+//! and as Rust for code that validates a policy without one.
 //!
-//! A rule is written once, from [conditions](condition) that know their CEL text. An interpreter of CEL is not used, because it
-//! would make the sidecar too large (`docs/development/decisions/12-no-cel-interpreter.md`). One table of cases tests that both
-//! forms agree.
+//! A rule is written once, from [conditions](condition) that provide both forms. There is no CEL
+//! interpreter, because it would make the sidecar too large
+//! (`docs/development/decisions/12-no-cel-interpreter.md`). A table of test cases checks that the
+//! two forms agree.
 
 pub(crate) mod condition;
 pub(crate) mod registry;
@@ -15,21 +17,23 @@ use serde_json::Value;
 use crate::ApiDuration;
 use condition::{At, Condition, Test, has, millis};
 
-/// Finds the positions that break a rule.
+/// Returns the positions in an object that violate a rule, relative to the rule's field: an empty
+/// string for the field itself, or a suffix such as `[2].url` for a list entry.
 type Faults = dyn Fn(&Value) -> Vec<String>;
 
-/// One rule of an object.
+/// A validation rule for one object in the spec.
 pub(crate) struct Rule {
-    /// The field at fault, relative to the object: `retry.max`. Empty for the whole object.
+    /// The field that violations are reported on, relative to the object, such as `retry.max`.
+    /// Empty for the object as a whole.
     field: &'static str,
     cel: String,
     message: String,
     reason: Reason,
-    /// The positions at fault, relative to `field`: empty for the field itself, `[2].url` for an entry of a list.
     faults: Box<Faults>,
 }
 
 impl Rule {
+    /// Creates a rule that reports `message` on `field` unless `condition` holds.
     pub(crate) fn new(
         field: &'static str,
         condition: Condition,
@@ -40,8 +44,8 @@ impl Rule {
         Self::with_faults(field, cel, message, faults)
     }
 
-    /// A rule that reports which entries of a list are at fault. The API server reports only the list, because a rule
-    /// of the definition cannot name an index.
+    /// Creates a rule whose Rust form can report individual list entries. The API server reports
+    /// only the list, because the field path of a CEL rule cannot contain an index.
     pub(crate) fn with_faults(
         field: &'static str,
         cel: impl Into<String>,
@@ -57,40 +61,41 @@ impl Rule {
         }
     }
 
-    /// Every text at a position passes a test.
-    pub(crate) fn texts(at: At, test: Test, message: &str) -> Self {
-        Self::with_faults(at.field(), at.cel(&test), message, move |value| {
-            at.failing(&test, value)
+    /// Creates a rule that every string in `field` passes `test`.
+    pub(crate) fn texts(field: At, test: Test, message: &str) -> Self {
+        Self::with_faults(field.field(), field.cel(&test), message, move |value| {
+            field.failing(&test, value)
         })
     }
 
-    /// A duration is in a range of milliseconds, if it is present.
+    /// Creates a rule that the duration in `field`, if present, is within a range of milliseconds.
     pub(crate) fn within(field: &'static str, range: RangeInclusive<u64>) -> Self {
-        let [least, most] = [*range.start(), *range.end()].map(ApiDuration::from_millis);
+        let min = ApiDuration::from_millis(*range.start());
+        let max = ApiDuration::from_millis(*range.end());
+
         let cel = format!(
-            "(duration(self.{field}) >= duration('{least}') && duration(self.{field}) <= duration('{most}'))"
+            "(duration(self.{field}) >= duration('{min}') && duration(self.{field}) <= duration('{max}'))"
         );
         let is_within =
             move |value: &Value| millis(value, field).is_some_and(|time| range.contains(&time));
         let condition = !has(field) | Condition::new(cel, is_within);
-        Self::new(
-            field,
-            condition,
-            format!("must be between {least} and {most}"),
-        )
+
+        Self::new(field, condition, format!("must be between {min} and {max}"))
     }
 
-    /// Exactly one of these fields is present.
+    /// Creates a rule that exactly one of `fields` is present.
     pub(crate) fn one_of<const N: usize>(fields: [&'static str; N]) -> Self {
-        let counts = fields.map(|field| format!("(has(self.{field}) ? 1 : 0)"));
+        let cel_terms = fields.map(|field| format!("(has(self.{field}) ? 1 : 0)"));
         let count = move |value: &Value| {
             fields
                 .iter()
                 .filter(|field| !value[field].is_null())
                 .count()
         };
-        let condition =
-            Condition::new(counts.join(" + ") + " == 1", move |value| count(value) == 1);
+        let condition = Condition::new(cel_terms.join(" + ") + " == 1", move |value| {
+            count(value) == 1
+        });
+
         Self::new(
             "",
             condition,
@@ -98,17 +103,19 @@ impl Rule {
         )
     }
 
-    /// Marks the value as valid on its own, but forbidden in combination with others.
+    /// Reports violations as forbidden rather than invalid: the value may be well-formed, but is
+    /// not allowed here.
     pub(crate) fn forbidden(mut self) -> Self {
         self.reason = Reason::FieldValueForbidden;
         self
     }
 
-    /// The entry of `x-kubernetes-validations`.
+    /// Converts the rule to an entry of `x-kubernetes-validations`.
     pub(crate) fn into_cel(self) -> CelRule {
         let rule = CelRule::new(self.cel)
             .message(self.message.as_str())
             .reason(self.reason);
+
         match self.field {
             "" => rule,
             field => rule.field_path(format!(".{field}")),

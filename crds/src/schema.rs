@@ -6,36 +6,41 @@ use serde_json::{Map, Value, json};
 
 use crate::rule::{Rule, registry::RULES};
 
-/// Converts the schema of `spec`, and adds the rules to the objects that they belong to.
-pub(crate) fn spec(schema: &mut Schema) {
-    tidy(schema);
+/// Converts the schema of `spec`, and attaches the CEL rules to the objects that they belong to.
+pub(crate) fn make_structural_with_rules(schema: &mut Schema) {
+    make_structural(schema);
+
     for (path, rules) in RULES {
         let mut rules: Vec<_> = rules().into_iter().map(Rule::into_cel).collect();
         if path.is_empty() {
             rules.extend(crate::location::cel_rules());
         }
+
         let pointer: Vec<_> = path
             .split_terminator('.')
             .flat_map(|name| ["/properties/", name])
             .collect();
-        let object = schema.pointer_mut(&pointer.concat());
-        object.expect("rules belong to objects of the schema")["x-kubernetes-validations"] =
-            json!(rules);
+        let object = schema
+            .pointer_mut(&pointer.concat())
+            .expect("every path in RULES exists in the schema");
+        object["x-kubernetes-validations"] = json!(rules);
     }
 }
 
-/// Converts a schema and all schemas below it.
+/// Recursively converts a schema to a structural schema, which Kubernetes requires in a CRD.
 ///
-/// - Removes `null`: an absent field and a `null` one mean the same. The API server drops a `null` unless the schema
-///   says `nullable`, and so does [`crate::validate`].
-/// - Removes `additionalProperties: false`, which structural schemas forbid. Unknown fields are refused all the same.
+/// - Removes `null`, because a `null` field means the same as an absent one. The API server drops a
+///   `null` unless the schema says `nullable`, and so does [`crate::validate`].
+/// - Removes `additionalProperties: false`, which structural schemas forbid. Unknown fields are
+///   still rejected.
 /// - Replaces the format `uint32`, which `OpenAPI` does not define.
-/// - Joins the lines of descriptions.
-pub(crate) fn tidy(schema: &mut Schema) {
-    transform_subschemas(&mut tidy, schema);
+/// - Converts descriptions from rustdoc to plain text.
+pub(crate) fn make_structural(schema: &mut Schema) {
+    transform_subschemas(&mut make_structural, schema);
     let Some(fields) = schema.as_object_mut() else {
         return;
     };
+
     take_out_null(fields);
     fields.remove("$schema");
     fields.remove("title");
@@ -45,6 +50,7 @@ pub(crate) fn tidy(schema: &mut Schema) {
     if fields.get("default").is_some_and(Value::is_null) {
         fields.remove("default");
     }
+
     if fields
         .get("format")
         .is_some_and(|format| format == "uint32")
@@ -56,7 +62,8 @@ pub(crate) fn tidy(schema: &mut Schema) {
     }
 }
 
-/// Removes the `null` of an `Option`, from a list of types or from a choice of two schemas.
+/// Removes the `null` alternative that an `Option` adds to `type`, `enum` or `anyOf`. If only one
+/// type or schema remains, it replaces the list.
 fn take_out_null(fields: &mut Map<String, Value>) {
     if let Some(Value::Array(types)) = fields.get_mut("type") {
         types.retain(|name| name != "null");
@@ -65,9 +72,11 @@ fn take_out_null(fields: &mut Map<String, Value>) {
             fields.insert("type".to_owned(), only);
         }
     }
+
     if let Some(Value::Array(values)) = fields.get_mut("enum") {
         values.retain(|value| !value.is_null());
     }
+
     let Some(Value::Array(choices)) = fields.get_mut("anyOf") else {
         return;
     };
@@ -81,6 +90,7 @@ fn take_out_null(fields: &mut Map<String, Value>) {
     }
 }
 
+/// Joins the lines of each paragraph of a doc comment, and removes its backticks.
 fn unwrap_lines(text: &str) -> String {
     let paragraphs = text
         .split("\n\n")

@@ -1,4 +1,4 @@
-//! `spec.sidecar`: settings of the sidecar beside the application.
+//! `spec.sidecar`: settings of the sidecar that runs next to the application.
 
 use std::borrow::Cow;
 use std::fmt;
@@ -10,45 +10,47 @@ use crate::pattern::is_match;
 use crate::rule::Rule;
 use crate::rule::condition::{Condition, get, has, member};
 
-/// Which processes of the pod may call the lock API.
+/// Which processes in the pod may call the lock API.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize, JsonSchema)]
 pub enum Auth {
-    /// Every process of the pod.
+    /// Every process in the pod.
     #[default]
     None,
-    /// Callers with the pod's bearer token.
+    /// Only callers that present the pod's bearer token.
     Token,
 }
 
-/// Settings of the sidecar.
+/// Settings of the sidecar: who may call it, and which resources its container gets.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 pub struct Sidecar {
-    /// Which callers may use the lock API: None (every process of the pod) or Token (callers with the pod's bearer
-    /// token, which is mounted in memory into the application's containers). Only calls for this policy need it.
-    /// Default None.
+    /// Which callers may use the lock API. None allows every process in the pod. Token requires the
+    /// pod's bearer token, which is mounted into the application's containers from an in-memory
+    /// volume. The token is required only for requests that use this policy. Default None.
     pub auth: Auth,
-    /// Resources of the sidecar's container. Absent: the operator's default. A pod that is bound to several policies
-    /// gets the largest value of each amount; the pod's own annotation takes precedence.
+    /// Compute resources of the sidecar container. If a pod is bound to several policies, it gets
+    /// the largest value of each amount. The pod's own annotation takes precedence. If unset, the
+    /// operator's defaults apply.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub resources: Option<Resources>,
 }
 
-/// Resources as in a container.
+/// Resource requests and limits, in the same format as for a container.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 pub struct Resources {
     /// Amounts that the scheduler reserves.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub requests: Option<ResourceAmounts>,
-    /// Amounts that the container may not exceed. Renewals need processor time, so a low limit on cpu can cause lost
-    /// leases.
+    /// Amounts that the container may not exceed. Renewals need CPU time, so a low `cpu` limit can
+    /// cause leases to be lost.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub limits: Option<ResourceAmounts>,
 }
 
 pub(crate) fn rules() -> Vec<Rule> {
-    // A field path allows a hyphen only in brackets. So the message names that amount.
+    // A field path can contain a hyphen only in bracket notation, so the rule for
+    // `ephemeral-storage` is reported on `requests` and names the resource in its message.
     vec![
         fits("requests.cpu", "", "cpu"),
         fits("requests.memory", "", "memory"),
@@ -56,58 +58,71 @@ pub(crate) fn rules() -> Vec<Rule> {
     ]
 }
 
-/// The request of a resource is within its limit.
-fn fits(field: &'static str, subject: &str, name: &str) -> Rule {
-    let (request, limit) = (format!("requests.{name}"), format!("limits.{name}"));
-    let absent = !has("requests") | !has("limits") | !has(&request) | !has(&limit);
-    let message = format!("{subject}must not be more than {limit}");
-    let [less, more] = [&request, &limit].map(|path| format!("quantity(string({}))", member(path)));
-    let within = Condition::new(format!("{less}.compareTo({more}) <= 0"), move |value| {
-        let micros = |path| Some(Quantity::deserialize(get(value, path)).ok()?.micros());
-        micros(&request) <= micros(&limit)
+/// Returns a rule that the request for `resource` does not exceed its limit.
+fn fits(field: &'static str, message_prefix: &str, resource: &str) -> Rule {
+    let request = format!("requests.{resource}");
+    let limit = format!("limits.{resource}");
+    let message = format!("{message_prefix}must not be more than {limit}");
+
+    let is_unset = !has("requests") | !has("limits") | !has(&request) | !has(&limit);
+
+    let cel_quantity = |path: &str| format!("quantity(string({}))", member(path));
+    let cel = format!(
+        "{}.compareTo({}) <= 0",
+        cel_quantity(&request),
+        cel_quantity(&limit)
+    );
+    let is_within_limit = Condition::new(cel, move |value| {
+        let amount = |path| Some(Quantity::deserialize(get(value, path)).ok()?.micros());
+        amount(&request) <= amount(&limit)
     });
-    Rule::new(field, absent | within, message)
+
+    Rule::new(field, is_unset | is_within_limit, message)
 }
 
 /// Amounts of the resources that a sidecar uses.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 pub struct ResourceAmounts {
-    /// Processor time, as a Kubernetes quantity such as 10m or 0.5.
+    /// CPU, as a Kubernetes quantity such as 10m or 0.5.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub cpu: Option<Quantity>,
     /// Memory, as a Kubernetes quantity such as 32Mi.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub memory: Option<Quantity>,
-    /// Space on the node's disk, as a Kubernetes quantity such as 64Mi. The sidecar writes only its log there. A pod
-    /// that exceeds its limit is evicted.
+    /// Space on the node's disk, as a Kubernetes quantity such as 64Mi. The sidecar uses it only
+    /// for its log. A pod that exceeds its limit is evicted.
     #[serde(rename = "ephemeral-storage", skip_serializing_if = "Option::is_none")]
     pub ephemeral_storage: Option<Quantity>,
 }
 
-/// A Kubernetes quantity, as it was written. A number is read as its text.
+/// A Kubernetes quantity in its original notation. An integer is converted to a string.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize)]
 pub struct Quantity(String);
 
 impl Quantity {
-    /// Digits, at most one decimal point, and a suffix that is valid for containers. No sign, no exponent.
+    /// Matches digits with an optional fraction, and an optional suffix that is valid for container
+    /// resources. Signs and exponents are not allowed.
     pub(crate) const PATTERN: &'static str = "^[0-9]{1,12}([.][0-9]{1,3})?(m|k|M|G|Ki|Mi|Gi)?$";
 
-    /// The text of the quantity.
+    /// Returns the quantity as it was written, such as `32Mi`.
     pub fn as_str(&self) -> &str {
         &self.0
     }
 
-    /// Whether the schema accepts the quantity.
+    /// Returns whether the quantity matches the schema's pattern. Deserialization does not check
+    /// this.
     pub fn is_valid(&self) -> bool {
         is_match(Self::PATTERN, &self.0)
     }
 
-    /// The value in millionths; 0 for a text that the schema does not accept.
+    /// Returns the value in millionths of the base unit, so that quantities can be compared. The
+    /// result is meaningful only if [`Self::is_valid`] returns true.
     pub fn micros(&self) -> u128 {
         let digits = self.0.trim_end_matches(|c: char| c.is_ascii_alphabetic());
         let (whole, fraction) = digits.split_once('.').unwrap_or((digits, ""));
         let micros: u128 = format!("{whole}{fraction:0<6}").parse().unwrap_or_default();
+
         match &self.0[digits.len()..] {
             "m" => micros / 1_000,
             "k" => micros * 1_000,
@@ -124,6 +139,7 @@ impl Quantity {
 impl<'de> Deserialize<'de> for Quantity {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         struct Text;
+
         impl de::Visitor<'_> for Text {
             type Value = Quantity;
 
@@ -139,6 +155,7 @@ impl<'de> Deserialize<'de> for Quantity {
                 Ok(Quantity(number.to_string()))
             }
         }
+
         deserializer.deserialize_any(Text)
     }
 }
@@ -153,7 +170,8 @@ impl JsonSchema for Quantity {
     }
 
     fn json_schema(_: &mut SchemaGenerator) -> Schema {
-        // Stated explicitly, because the derive would make it nullable, and null means absent in policies.
+        // Set `nullable` explicitly, because the derive would otherwise make the field nullable. In
+        // a policy, `null` means that the field is absent.
         json_schema!({
             "nullable": false,
             "x-kubernetes-int-or-string": true,

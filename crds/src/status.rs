@@ -1,48 +1,52 @@
-//! `status`: the operator's observations. It is small and changes only on transitions.
+//! `status`: the state of a policy as the operator observes it. The status is small, and is updated
+//! only when that state changes.
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::{Deserialize, Serialize};
 
-/// The operator's observations.
+/// The state of the policy, as observed by the operator.
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
-#[schemars(transform = crate::schema::tidy)]
+#[schemars(transform = crate::schema::make_structural)]
 pub struct LockPolicyStatus {
     /// Generation of the spec that the rest of the status describes.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 0))]
     pub observed_generation: Option<i64>,
-    /// The configured backend: redis, redlock, postgres, etcd, zookeeper, kubernetes, bucket or memory. Shown in the column BACKEND.
+    /// The configured backend: redis, redlock, postgres, etcd, zookeeper, kubernetes, bucket or
+    /// memory. Displayed in the BACKEND column.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 16))]
     pub backend: Option<String>,
-    /// Accepted, `BackendReady`, Propagated and Ready, each with a reason and a message.
+    /// The conditions Accepted, `BackendReady`, Propagated and Ready, each with a reason and a
+    /// message.
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    #[schemars(schema_with = "conditions")]
+    #[schemars(schema_with = "conditions_schema")]
     pub conditions: Vec<Condition>,
-    /// The pods that are bound to the policy.
+    /// Counts of the pods that are bound to the policy.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub pods: Option<PodCounts>,
 }
 
-/// How many pods are bound to the policy, and how many of them use it.
+/// How many pods are bound to the policy, and how many of them are up to date or ready.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 pub struct PodCounts {
-    /// Pods that name the policy. Shown in the column PODS.
+    /// Number of pods that reference the policy. Displayed in the PODS column.
     #[schemars(range(min = 0, max = 1_000_000))]
     pub bound: u32,
-    /// Bound pods whose sidecar uses the newest generation.
+    /// Number of bound pods whose sidecar uses the latest generation of the policy.
     #[schemars(range(min = 0, max = 1_000_000))]
     pub current: u32,
-    /// Bound pods whose sidecar can lock with the backend.
+    /// Number of bound pods whose sidecar can acquire locks from the backend.
     #[schemars(range(min = 0, max = 1_000_000))]
     pub ready: u32,
 }
 
-/// `metav1.Condition`, with the bounds that its Go type has and the Rust type lacks.
-fn conditions(_: &mut SchemaGenerator) -> Schema {
+/// Returns the schema for a list of `metav1.Condition`, including the bounds that the Go type
+/// declares and the Rust type lacks.
+fn conditions_schema(_: &mut SchemaGenerator) -> Schema {
     json_schema!({
         "type": "array",
         "maxItems": 8,
@@ -58,7 +62,7 @@ fn conditions(_: &mut SchemaGenerator) -> Schema {
                 },
                 "message": {
                     "type": "string", "maxLength": 32768,
-                    "description": "Details for people; may be empty."
+                    "description": "Human-readable details. May be empty."
                 },
                 "observedGeneration": {
                     "type": "integer", "format": "int64", "minimum": 0,
@@ -67,7 +71,7 @@ fn conditions(_: &mut SchemaGenerator) -> Schema {
                 "reason": {
                     "type": "string", "minLength": 1, "maxLength": 1024,
                     "pattern": "^[A-Za-z]([A-Za-z0-9_,:]*[A-Za-z0-9_])?$",
-                    "description": "The reason, as one word for programs."
+                    "description": "The reason for the status, as a machine-readable identifier."
                 },
                 "status": {
                     "type": "string", "enum": ["True", "False", "Unknown"],

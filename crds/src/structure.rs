@@ -1,7 +1,9 @@
-//! Checks a document against the generated schema, as the API server does with strict field validation.
+//! Checks a document against the generated schema, as the API server does with strict field
+//! validation.
 //!
-//! The check interprets the schema itself, so that bounds are defined only on the types. It supports exactly the
-//! keywords that this schema uses: a test fails at the first use of a new one.
+//! The check interprets the schema, so that bounds need to be declared only on the Rust types. It
+//! supports only the keywords that this schema uses, and a test fails if the schema starts using
+//! another one.
 
 use std::sync::LazyLock;
 
@@ -9,49 +11,56 @@ use serde_json::{Map, Number, Value};
 
 use crate::{ApiDuration, Violation, pattern::is_match};
 
-/// The generated schema without descriptions, defaults and rules: the part that defines a document's structure. It is
-/// stored in a file, because generating it takes ten milliseconds, a fifth of the time in which the sidecar has to be
-/// ready. A test compares the file with the types, and `make bless` regenerates it.
+/// The structural part of the generated schema, without descriptions, defaults and CEL rules.
+///
+/// It is checked in as a file, because generating it takes 10 ms, which is a fifth of the sidecar's
+/// startup budget. A test compares the file with the types, and `make bless` regenerates it.
 static SCHEMA: LazyLock<Value> = LazyLock::new(|| {
-    serde_json::from_str(include_str!("structure/schema.json")).expect("the file is generated")
+    serde_json::from_str(include_str!("structure/schema.json"))
+        .expect("the generated schema file is valid JSON")
 });
 
-/// Adds the faults of a document without `apiVersion`, `kind`, `metadata` and `status`. Drops the fields that are `null`, because they
-/// count as absent.
-pub(crate) fn check(document: &mut Map<String, Value>, wrong: &mut Vec<Violation>) {
-    check_object(&SCHEMA, document, "", wrong);
+/// Checks a document against the schema, and adds any problems to `violations`.
+///
+/// The caller must already have removed `apiVersion`, `kind`, `metadata` and `status`. This
+/// function removes known fields whose value is `null`, because they count as absent.
+pub(crate) fn check(document: &mut Map<String, Value>, violations: &mut Vec<Violation>) {
+    check_object(&SCHEMA, document, "", violations);
 }
 
 fn check_object(
     schema: &Value,
     object: &mut Map<String, Value>,
     prefix: &str,
-    wrong: &mut Vec<Violation>,
+    violations: &mut Vec<Violation>,
 ) {
     let fields = &schema["properties"];
+    // A known field that is `null` counts as absent. An unknown one is kept, to be reported below.
     object.retain(|name, value| !value.is_null() || fields[name].is_null());
+
     for name in texts(&schema["required"]) {
         if !object.contains_key(name) {
-            wrong.push(Violation::new(format!("{prefix}{name}"), "is required"));
+            violations.push(Violation::new(format!("{prefix}{name}"), "is required"));
         }
     }
+
     for (name, value) in object {
         match fields.get(name) {
-            Some(field) => check_value(field, value, &format!("{prefix}{name}"), wrong),
-            None => wrong.push(Violation::unknown(prefix, name)),
+            Some(field) => check_value(field, value, &format!("{prefix}{name}"), violations),
+            None => violations.push(Violation::unknown(prefix, name)),
         }
     }
 }
 
-fn check_value(schema: &Value, value: &mut Value, path: &str, wrong: &mut Vec<Violation>) {
+fn check_value(schema: &Value, value: &mut Value, path: &str, violations: &mut Vec<Violation>) {
     // Only `x-kubernetes-int-or-string` has no type.
-    let kind = schema["type"].as_str();
-    let faults = match (kind, value) {
+    let schema_type = schema["type"].as_str();
+    let errors = match (schema_type, value) {
         (Some("object"), Value::Object(object)) => {
-            return check_object(schema, object, &format!("{path}."), wrong);
+            return check_object(schema, object, &format!("{path}."), violations);
         }
         (Some("array"), Value::Array(list)) => {
-            check_items(schema, list, path, wrong);
+            check_items(schema, list, path, violations);
             vec![size_fault(schema, "Items", list.len(), "items")]
         }
         (Some("string") | None, Value::String(text)) => vec![
@@ -64,24 +73,23 @@ fn check_value(schema: &Value, value: &mut Value, path: &str, wrong: &mut Vec<Vi
         }
         _ => vec![Some(format!("must be {}", expected(schema)))],
     };
-    wrong.extend(
-        faults
-            .iter()
-            .flatten()
-            .map(|fault| Violation::new(path, fault)),
-    );
-}
 
-fn check_items(schema: &Value, list: &mut [Value], path: &str, wrong: &mut Vec<Violation>) {
-    for index in 0..list.len() {
-        let path = format!("{path}[{index}]");
-        if schema["x-kubernetes-list-type"] == "set" && list[..index].contains(&list[index]) {
-            wrong.push(Violation::new(&path, "must not be twice in the list"));
-        }
-        check_value(&schema["items"], &mut list[index], &path, wrong);
+    for message in errors.iter().flatten() {
+        violations.push(Violation::new(path, message));
     }
 }
 
+fn check_items(schema: &Value, list: &mut [Value], path: &str, violations: &mut Vec<Violation>) {
+    for index in 0..list.len() {
+        let path = format!("{path}[{index}]");
+        if schema["x-kubernetes-list-type"] == "set" && list[..index].contains(&list[index]) {
+            violations.push(Violation::new(&path, "must not be twice in the list"));
+        }
+        check_value(&schema["items"], &mut list[index], &path, violations);
+    }
+}
+
+/// Describes the type of value that `schema` expects, for use in an error message.
 fn expected(schema: &Value) -> &'static str {
     match schema["type"].as_str() {
         _ if schema["pattern"] == ApiDuration::PATTERN => "a duration such as 250ms, 10s or 1h30m",
@@ -98,30 +106,33 @@ fn choice_fault(schema: &Value, text: &str) -> Option<String> {
     (!choices.contains(&text)).then(|| format!("must be one of {}", choices.join(", ")))
 }
 
-/// `keyword` is the end of `minItems` or `minLength`. The length of a string is its number of characters, as for the API server.
-fn size_fault(schema: &Value, keyword: &str, size: usize, unit: &str) -> Option<String> {
-    let bound = |side| schema[format!("{side}{keyword}")].as_u64();
+/// Checks `size` against the schema's `min<suffix>` and `max<suffix>`, where `suffix` is `Items` or
+/// `Length`. Like the API server, callers measure strings in characters.
+fn size_fault(schema: &Value, suffix: &str, size: usize, unit: &str) -> Option<String> {
+    let bound = |side| schema[format!("{side}{suffix}")].as_u64();
     match (bound("min"), bound("max"), size as u64) {
-        (Some(least), _, size) if size < least => {
-            Some(format!("must have at least {least} {unit}"))
-        }
-        (_, Some(most), size) if size > most => Some(format!("must have at most {most} {unit}")),
+        (Some(min), _, size) if size < min => Some(format!("must have at least {min} {unit}")),
+        (_, Some(max), size) if size > max => Some(format!("must have at most {max} {unit}")),
         _ => None,
     }
 }
 
 fn pattern_fault(schema: &Value, text: &str) -> Option<String> {
     match schema["pattern"].as_str()? {
+        // The duration parser gives a more helpful message than the pattern would.
         ApiDuration::PATTERN => Some(text.parse::<ApiDuration>().err()?.to_string()),
         pattern => (!is_match(pattern, text)).then(|| format!("must match {pattern}")),
     }
 }
 
-/// The definition has the bounds of integers as floating-point numbers. They are exact, because they are far below 2^53.
+/// Checks an integer against the schema's bounds. The CRD stores them as floating-point numbers,
+/// which is exact because they are far below 2^53.
 fn range_fault(schema: &Value, number: &Number) -> Option<String> {
-    let (least, most) = (schema["minimum"].as_f64()?, schema["maximum"].as_f64()?);
-    (!(least..=most).contains(&number.as_f64()?))
-        .then(|| format!("must be between {least} and {most}"))
+    let min = schema["minimum"].as_f64()?;
+    let max = schema["maximum"].as_f64()?;
+    let is_in_range = (min..=max).contains(&number.as_f64()?);
+
+    (!is_in_range).then(|| format!("must be between {min} and {max}"))
 }
 
 fn texts(list: &Value) -> Vec<&str> {

@@ -1,4 +1,4 @@
-//! The API server's verdict without an API server.
+//! Validates a policy the way the API server does, but without an API server.
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use serde_json::Value;
@@ -7,42 +7,49 @@ use crate::names::{API_VERSION, DEFAULT_NAMESPACE, KIND};
 use crate::policy::{NAME_MESSAGE, is_policy_name};
 use crate::{LockPolicy, Violation, rule, structure};
 
-/// Checks a document and reads it: structure, bounds, unknown fields, then the rules between fields.
+/// Validates a document and converts it to a policy with all defaults applied.
 ///
-/// The verdict is the API server's on `kubectl apply` (strict field validation), with two liberties for files:
-/// `metadata.namespace` may be absent and becomes `default`, and `status` is dropped unread, since the operator owns it.
-/// Defaults are filled in.
+/// Checks the structure, the bounds and unknown fields first, and then the cross-field rules. The
+/// result matches that of `kubectl apply` with strict field validation, with two exceptions for
+/// policy files: a missing `metadata.namespace` becomes `default`, and `status` is ignored, because
+/// the operator owns it.
 ///
 /// # Errors
-/// Everything that is wrong, as far as it can be told: rules between fields are only looked at when each field is right in
-/// itself. Never empty.
+/// Returns every violation that was found, and at least one. The cross-field rules are evaluated
+/// only if each field is valid on its own.
 pub fn validate(document: &Value) -> Result<LockPolicy, Vec<Violation>> {
     let Value::Object(mut fields) = document.clone() else {
         return Err(vec![Violation::new("", "must be an object")]);
     };
-    let mut wrong = Vec::new();
+
+    let mut violations = Vec::new();
     for (name, expected) in [("apiVersion", API_VERSION), ("kind", KIND)] {
         match fields.remove(name).unwrap_or_default() {
-            Value::Null => wrong.push(Violation::new(name, "is required")),
+            Value::Null => violations.push(Violation::new(name, "is required")),
             found if found == expected => {}
-            _ => wrong.push(Violation::new(name, format!("must be {expected}"))),
+            _ => violations.push(Violation::new(name, format!("must be {expected}"))),
         }
     }
-    let metadata = metadata(fields.remove("metadata"), &mut wrong);
-    let metadata = metadata.map_err(|violation| wrong.push(violation));
+
+    let metadata = metadata(fields.remove("metadata"), &mut violations);
+    let metadata = metadata.map_err(|violation| violations.push(violation));
+
     fields.remove("status");
-    structure::check(&mut fields, &mut wrong);
-    let (Ok(metadata), true) = (metadata, wrong.is_empty()) else {
-        return Err(wrong);
+    structure::check(&mut fields, &mut violations);
+    let (Ok(metadata), true) = (metadata, violations.is_empty()) else {
+        return Err(violations);
     };
 
-    let unreadable = |error: serde_json::Error| vec![Violation::new("", error.to_string())];
-    let spec = serde_json::from_value(fields["spec"].take()).map_err(unreadable)?;
-    // The types have filled in the defaults, which the rules expect.
-    let broken = rule::registry::violations(&serde_json::to_value(&spec).map_err(unreadable)?);
-    if !broken.is_empty() {
-        return Err(broken);
+    let to_violations = |error: serde_json::Error| vec![Violation::new("", error.to_string())];
+    let spec = serde_json::from_value(fields["spec"].take()).map_err(to_violations)?;
+
+    // The rules expect the defaults, so evaluate them on the deserialized spec, not on the input.
+    let defaulted_spec = serde_json::to_value(&spec).map_err(to_violations)?;
+    let rule_violations = rule::registry::violations(&defaulted_spec);
+    if !rule_violations.is_empty() {
+        return Err(rule_violations);
     }
+
     Ok(LockPolicy {
         metadata,
         spec,
@@ -50,7 +57,8 @@ pub fn validate(document: &Value) -> Result<LockPolicy, Vec<Violation>> {
     })
 }
 
-/// Fields of `metadata` that exist. Most are the API server's, and come along in what `kubectl get -o yaml` writes.
+/// The known fields of `metadata`. Most are set by the API server, and appear in the output of
+/// `kubectl get -o yaml`.
 const METADATA: [&str; 15] = [
     "annotations",
     "creationTimestamp",
@@ -69,25 +77,33 @@ const METADATA: [&str; 15] = [
     "uid",
 ];
 
-/// The error is a fault that keeps the metadata from being read. Others are added to `wrong`.
-fn metadata(value: Option<Value>, wrong: &mut Vec<Violation>) -> Result<ObjectMeta, Violation> {
+/// Parses and validates `metadata`. Returns an error if it cannot be parsed at all, and adds any
+/// other problem to `violations`.
+fn metadata(
+    value: Option<Value>,
+    violations: &mut Vec<Violation>,
+) -> Result<ObjectMeta, Violation> {
     let Some(Value::Object(fields)) = value else {
         return Err(Violation::new("metadata", "is required, with a name"));
     };
+
     let unknown = fields
         .keys()
         .filter(|name| !METADATA.contains(&name.as_str()));
-    wrong.extend(unknown.map(|name| Violation::unknown("metadata.", name)));
+    violations.extend(unknown.map(|name| Violation::unknown("metadata.", name)));
+
     let mut metadata: ObjectMeta = serde_json::from_value(Value::Object(fields))
         .map_err(|error| Violation::new("metadata", error.to_string()))?;
+
     match metadata.name.as_deref().map(is_policy_name) {
-        None => wrong.push(Violation::new("metadata.name", "is required")),
-        Some(false) => wrong.push(Violation::new("metadata.name", NAME_MESSAGE)),
+        None => violations.push(Violation::new("metadata.name", "is required")),
+        Some(false) => violations.push(Violation::new("metadata.name", NAME_MESSAGE)),
         Some(true) => {}
     }
     if !is_policy_name(metadata.namespace.get_or_insert(DEFAULT_NAMESPACE.into())) {
-        wrong.push(Violation::new("metadata.namespace", NAME_MESSAGE));
+        violations.push(Violation::new("metadata.namespace", NAME_MESSAGE));
     }
+
     Ok(metadata)
 }
 

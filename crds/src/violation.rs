@@ -1,23 +1,29 @@
-//! A fault in a policy document.
+//! Validation errors in a policy document.
 
 use std::fmt;
 
-/// A fault in a document. It never contains a value, because the value may be a password in the wrong field.
+/// One validation error in a policy document.
+///
+/// It never quotes the offending value, which could be a password that was put in the wrong field.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Violation {
-    /// The field at fault, as in `spec.lease.ttl` or `spec.keys.allow[2]`; empty for the whole document.
+    /// The path of the invalid field, such as `spec.lease.ttl` or `spec.keys.allow[2]`. Empty if
+    /// the error concerns the whole document.
     pub path: String,
-    /// The fault or the requirement, as the rest of a sentence that begins with the path.
+    /// What is wrong, phrased to follow the path, such as `must be an object`.
     pub message: String,
 }
 
 impl Violation {
     pub(crate) fn new(path: impl Into<String>, message: impl Into<String>) -> Self {
-        let (path, message) = (path.into(), message.into());
-        Self { path, message }
+        Self {
+            path: path.into(),
+            message: message.into(),
+        }
     }
 
-    /// A field that does not exist. Its name is from the document, so it is shortened and escaped to fit into a log line.
+    /// Reports an unknown field. Its name is untrusted input, so it is truncated and escaped to
+    /// make it safe for a log line.
     pub(crate) fn unknown(prefix: &str, name: &str) -> Self {
         let name: String = name.chars().take(64).flat_map(char::escape_debug).collect();
         Self::new(format!("{prefix}{name}"), "is not a field")

@@ -1,13 +1,14 @@
-//! Tests that the documents in `docs/examples` are valid examples.
+//! Tests that the example policies in `docs/examples` are valid.
 
-#![allow(clippy::unwrap_used, reason = "helpers of tests")]
+#![allow(clippy::unwrap_used, reason = "test helpers")]
 
 use std::collections::BTreeSet;
 use std::path::Path;
 
 use pawl_crds::parse;
 
-/// Every backend that is included in this release, by the name of its file.
+/// The expected examples. Every backend has at least one, whose file name starts with the backend's
+/// name.
 const BUILT: [&str; 11] = [
     "bucket.yaml",
     "etcd.yaml",
@@ -24,25 +25,29 @@ const BUILT: [&str; 11] = [
 
 #[test]
 fn every_example_is_a_valid_policy_of_the_backend_in_its_name() {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/examples");
+    let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/examples");
     let mut files = BTreeSet::new();
     let mut names = BTreeSet::new();
-    for entry in std::fs::read_dir(folder).unwrap() {
+
+    for entry in std::fs::read_dir(dir).unwrap() {
         let path = entry.unwrap().path();
         let file = path.file_name().unwrap().to_string_lossy().into_owned();
         let policy = parse(&std::fs::read_to_string(&path).unwrap())
             .unwrap_or_else(|error| panic!("{file}: {error}"));
+
         let backend = serde_json::to_value(&policy.spec.backend).unwrap();
         let backend = backend.as_object().unwrap();
         let stem = file.trim_end_matches(".yaml");
         let expected = stem.split('-').next().unwrap();
         assert!(backend.contains_key(expected), "{file}: {backend:?}");
-        // All examples can be applied to the same namespace.
+
+        // Names must be unique, so that all examples can be applied to the same namespace.
         assert!(
             names.insert(policy.metadata.name.unwrap()),
-            "{file}: its name is taken"
+            "{file}: another example has the same policy name"
         );
         files.insert(file);
     }
+
     assert_eq!(files, BTreeSet::from(BUILT.map(str::to_owned)));
 }

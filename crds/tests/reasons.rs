@@ -1,6 +1,6 @@
 //! Tests that each reason of a condition or finding is declared, emitted and documented.
 
-#![allow(clippy::unwrap_used, clippy::panic, reason = "helpers of tests")]
+#![allow(clippy::unwrap_used, clippy::panic, reason = "test helpers")]
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use pawl_crds::conditions::reasons;
 use regex_lite::Regex;
 
-/// The source files that emit reasons.
+/// The directories whose code emits reasons.
 const SOURCES: [&str; 4] = [
     "backends/src",
     "sidecar/src/engine",
@@ -21,14 +21,15 @@ fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("..")
 }
 
-/// The text of all files below a folder, without tests.
-fn sources(folder: &Path, text: &mut String) {
-    for entry in fs::read_dir(folder).unwrap() {
+/// Appends the Rust code under `dir` to `text`, excluding tests.
+fn sources(dir: &Path, text: &mut String) {
+    for entry in fs::read_dir(dir).unwrap() {
         let path = entry.unwrap().path();
         let name = path.file_stem().unwrap().to_string_lossy().into_owned();
         if name == "tests" {
             continue;
         }
+
         if path.is_dir() {
             sources(&path, text);
         } else if path.extension().is_some_and(|extension| extension == "rs") {
@@ -41,27 +42,31 @@ fn sources(folder: &Path, text: &mut String) {
     }
 }
 
-/// Every reason that the code emits, as a constant or as a text. Comparisons do not count: constants after `==` or
-/// `!=`, and those in a list.
+/// Returns every reason that the code emits, either as a constant or as a string literal.
 fn emitted() -> BTreeSet<String> {
     let mut text = String::new();
-    for folder in SOURCES {
-        sources(&root().join(folder), &mut text);
+    for dir in SOURCES {
+        sources(&root().join(dir), &mut text);
     }
-    let compared = Regex::new(r"[!=]=\s*reasons::[A-Z_]+|\[\s*reasons::[^\]]*\]").unwrap();
-    let text = compared.replace_all(&text, "");
+
+    // A constant after `==` or `!=`, or in a list, is part of a comparison and is not emitted.
+    let comparison = Regex::new(r"[!=]=\s*reasons::[A-Z_]+|\[\s*reasons::[^\]]*\]").unwrap();
+    let text = comparison.replace_all(&text, "");
+
     let constant = Regex::new(r"reasons::([A-Z][A-Z_]+)").unwrap();
-    let by_constant = constant.captures_iter(&text).map(|found| {
-        let declared = reasons::ALL.iter().find(|(name, _)| *name == &found[1]);
+    let from_constants = constant.captures_iter(&text).map(|captures| {
+        let declared = reasons::ALL.iter().find(|(name, _)| *name == &captures[1]);
         declared.unwrap().1.to_owned()
     });
+
     let literal =
         Regex::new(r#"(?:reason: |with_reason\(|finding\(\s*|=> )"([A-Z][a-z]+(?:[A-Z][a-z]+)+)""#)
             .unwrap();
-    let as_text = literal
+    let from_literals = literal
         .captures_iter(&text)
-        .map(|found| found[1].to_owned());
-    by_constant.chain(as_text).collect()
+        .map(|captures| captures[1].to_owned());
+
+    from_constants.chain(from_literals).collect()
 }
 
 #[test]
@@ -75,15 +80,17 @@ fn each_reason_is_declared_emitted_and_documented() {
         reasons::ALL.len(),
         "a reason is declared twice"
     );
-    // Words that describe a policy's state and class, which appear in the same documents.
+
+    // `BestEffort` is a safety class, but its string literal looks like a reason to the search.
     let emitted: BTreeSet<_> = emitted()
         .into_iter()
         .filter(|reason| reason != "BestEffort")
         .collect();
     assert_eq!(
         emitted, declared,
-        "the emitted reasons and those declared in crds/src/conditions.rs"
+        "the emitted reasons differ from those declared in crds/src/conditions.rs"
     );
+
     let page = fs::read_to_string(root().join("docs/troubleshooting.md")).unwrap();
     let (_, section) = page.split_once("\n## Reasons\n").unwrap();
     let (section, _) = section.split_once("\n## ").unwrap();
@@ -94,6 +101,6 @@ fn each_reason_is_declared_emitted_and_documented() {
     let documented: BTreeSet<_> = names.map(|name| name.replace('`', "")).collect();
     assert_eq!(
         documented, declared,
-        "the reasons in docs/troubleshooting.md and the declared ones"
+        "the reasons in docs/troubleshooting.md differ from the declared ones"
     );
 }

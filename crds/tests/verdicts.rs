@@ -1,7 +1,8 @@
-//! Runs one table of policies through two validators: the Rust rules that the sidecar uses for files, and the CEL rules
-//! of the generated definition as the API server evaluates them. Both must return the same verdict.
+//! Runs the same test cases through both validators, and checks that they agree: the Rust
+//! validator, which the sidecar uses for policy files, and the CEL rules of the generated CRD,
+//! which the API server evaluates.
 
-#![allow(clippy::unwrap_used, clippy::panic, reason = "helpers of tests")]
+#![allow(clippy::unwrap_used, clippy::panic, reason = "test helpers")]
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -13,45 +14,52 @@ use pawl_crds::{LockPolicy, Violation, validate};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
+/// A valid policy from `accepted.yaml`. The header of `refused.yaml` describes the fields.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Accepted {
+struct AcceptedCase {
     name: String,
     base: String,
     set: BTreeMap<String, Value>,
 }
 
+/// An invalid policy from `refused.yaml`, whose header describes the fields.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Refused {
+struct RejectedCase {
     name: String,
     base: String,
     set: BTreeMap<String, Value>,
     field: String,
     message: String,
-    by: By,
+    by: ValidationStage,
 }
 
-/// A policy that is changed.
+/// A policy update from `changes.yaml`.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Changed {
+struct UpdateCase {
     name: String,
     base: String,
-    /// The fields before the change.
+    /// The fields to set on the base policy before the update.
     from: BTreeMap<String, Value>,
-    /// The fields that the change sets.
+    /// The fields that the update sets.
     to: BTreeMap<String, Value>,
-    /// The field that the refusal names; none if the change is accepted.
+    /// The field that the violation names, or `None` if the update is allowed.
     field: Option<String>,
 }
 
+/// The stage of validation that rejects a case.
 #[derive(Deserialize, PartialEq, Clone, Copy)]
 #[serde(rename_all = "lowercase")]
-enum By {
+enum ValidationStage {
+    /// A CEL rule.
     Rule,
+    /// The schema's types and bounds.
     Schema,
+    /// Strict field validation, which rejects unknown fields.
     Strict,
+    /// The checks of the document's name and kind.
     Metadata,
 }
 
@@ -65,6 +73,7 @@ fn read<T: for<'de> Deserialize<'de>>(path: &Path) -> T {
     serde_yaml::from_str(&fs::read_to_string(path).unwrap()).unwrap()
 }
 
+/// Loads the base policies from `testdata/policies`, sorted by name.
 fn policies() -> Vec<(String, Value)> {
     let mut policies: Vec<_> = fs::read_dir(testdata("policies"))
         .unwrap()
@@ -77,29 +86,34 @@ fn policies() -> Vec<(String, Value)> {
         })
         .collect();
     policies.sort_by(|(a, _), (b, _)| a.cmp(b));
+
     assert!(policies.len() >= 11, "the minimal policies are missing");
     policies
 }
 
-/// The base policy with the fields set.
-fn document(base: &str, set: &BTreeMap<String, Value>) -> Value {
+/// Loads a base policy and sets the given fields, by their dotted paths. A `null` value removes the
+/// field.
+fn document(base: &str, overrides: &BTreeMap<String, Value>) -> Value {
     let mut document: Value = read(&testdata(&format!("policies/{base}.yaml")));
-    for (path, value) in set {
-        let (parents, last) = path.rsplit_once('.').unwrap_or(("", path));
-        let mut at = &mut document;
+
+    for (path, value) in overrides {
+        let (parents, name) = path.rsplit_once('.').unwrap_or(("", path));
+        let mut current = &mut document;
         for parent in parents.split('.').filter(|parent| !parent.is_empty()) {
-            let fields = at
+            let fields = current
                 .as_object_mut()
                 .unwrap_or_else(|| panic!("{path} does not exist"));
-            at = fields.entry(parent).or_insert_with(|| json!({}));
+            current = fields.entry(parent).or_insert_with(|| json!({}));
         }
-        let fields = at.as_object_mut().unwrap();
+
+        let fields = current.as_object_mut().unwrap();
         if value.is_null() {
-            fields.remove(last);
+            fields.remove(name);
         } else {
-            fields.insert(last.to_owned(), value.clone());
+            fields.insert(name.to_owned(), value.clone());
         }
     }
+
     document
 }
 
@@ -108,51 +122,59 @@ fn schema() -> Value {
     definition["spec"]["versions"][0]["schema"]["openAPIV3Schema"].clone()
 }
 
-/// The rules of the definition, compiled once.
-struct Judge {
+/// The CRD's schema with its compiled CEL rules.
+struct CelValidator {
     schema: Value,
     compiled: CompiledSchema,
 }
 
-fn judge() -> Judge {
+fn judge() -> CelValidator {
     let schema = schema();
     let compiled = compile_schema(&schema);
+
     assert!(
         !compiled.has_errors(),
         "{:?}",
         compiled.compilation_errors()
     );
-    Judge { schema, compiled }
+
+    CelValidator { schema, compiled }
 }
 
-/// Evaluates the rules like the API server: drops nulls, applies defaults, then evaluates.
-fn cel(judge: &Judge, document: &Value) -> BTreeSet<(String, String)> {
-    cel_of_change(judge, None, document)
+/// Evaluates the CEL rules for a new policy. Returns the path and message of each violation.
+fn cel(validator: &CelValidator, document: &Value) -> BTreeSet<(String, String)> {
+    cel_of_change(validator, None, document)
 }
 
-/// The same for an update. Without `old`, rules for changes are skipped.
+/// Evaluates the CEL rules as the API server does, after dropping nulls and applying defaults. If
+/// `old` is `None`, the transition rules are skipped.
 fn cel_of_change(
-    judge: &Judge,
+    validator: &CelValidator,
     old: Option<&Value>,
     document: &Value,
 ) -> BTreeSet<(String, String)> {
-    let stored = |document: &Value| {
+    let normalize = |document: &Value| {
         let mut document = document.clone();
         drop_nulls(&mut document);
-        with_defaults(&judge.schema, &document)
+        with_defaults(&validator.schema, &document)
     };
-    let (old, document) = (old.map(stored), stored(document));
-    let judged = Validator::new().validate_compiled(&judge.compiled, &document, old.as_ref());
-    let Err(errors) = judged else {
+
+    let old = old.map(normalize);
+    let document = normalize(document);
+
+    let result = Validator::new().validate_compiled(&validator.compiled, &document, old.as_ref());
+    let Err(errors) = result else {
         return BTreeSet::new();
     };
+
     errors
         .iter()
         .map(|error| place(&error.field_path, &error.message))
         .collect()
 }
 
-/// A rule at the root has no path; its message names the field.
+/// Converts a CEL error to the path and message that the Rust validator reports. The rule for the
+/// policy's name has no path, and names the field in its message instead.
 fn place(path: &str, message: &str) -> (String, String) {
     match message.strip_prefix("metadata.name ") {
         Some(rest) => ("metadata.name".to_owned(), rest.to_owned()),
@@ -160,8 +182,8 @@ fn place(path: &str, message: &str) -> (String, String) {
     }
 }
 
-/// The API server applies defaults within a default that it has just applied. The evaluator does so only in another
-/// pass.
+/// Applies defaults until nothing changes. The API server also applies defaults inside a default
+/// that it has just applied, but `apply_defaults` needs another pass for that.
 fn with_defaults(schema: &Value, document: &Value) -> Value {
     let next = apply_defaults(schema, document);
     if next == *document {
@@ -182,38 +204,42 @@ fn drop_nulls(value: &mut Value) {
     }
 }
 
-/// A rule of the definition reports a list, not the entry at fault.
+/// Returns the path and message of each violation. Paths are cut off at the first list index,
+/// because a CEL rule reports the list and not the invalid entry.
 fn pairs(violations: &[Violation]) -> BTreeSet<(String, String)> {
-    let list = |path: &str| path.split('[').next().unwrap().to_owned();
+    let without_index = |path: &str| path.split('[').next().unwrap().to_owned();
     violations
         .iter()
-        .map(|violation| (list(&violation.path), violation.message.clone()))
+        .map(|violation| (without_index(&violation.path), violation.message.clone()))
         .collect()
 }
 
 #[test]
 fn every_accepted_policy_passes_both_judges() {
-    let judge = judge();
+    let validator = judge();
     let bases = policies()
         .into_iter()
         .map(|(name, document)| (format!("policies/{name}"), document));
-    let cases: Vec<Accepted> = read(&testdata("accepted.yaml"));
+    let cases: Vec<AcceptedCase> = read(&testdata("accepted.yaml"));
     let cases = cases
         .into_iter()
         .map(|case| (case.name, document(&case.base, &case.set)));
+
     for (name, document) in bases.chain(cases) {
         assert_eq!(validate(&document).map(|_| ()), Ok(()), "{name}");
-        assert_eq!(cel(&judge, &document), BTreeSet::new(), "{name}");
+        assert_eq!(cel(&validator, &document), BTreeSet::new(), "{name}");
     }
 }
 
 #[test]
 fn every_refused_policy_names_its_field_and_both_judges_agree() {
-    let judge = judge();
-    let cases: Vec<Refused> = read(&testdata("refused.yaml"));
+    let validator = judge();
+    let cases: Vec<RejectedCase> = read(&testdata("refused.yaml"));
+
     for case in cases {
         let document = document(&case.base, &case.set);
         let violations = validate(&document).expect_err(&case.name);
+
         assert!(
             violations
                 .iter()
@@ -221,66 +247,80 @@ fn every_refused_policy_names_its_field_and_both_judges_agree() {
             "{}: {violations:?}",
             case.name
         );
-        let unknown = violations.iter().any(|v| v.message == "is not a field");
+
+        let has_unknown_field = violations.iter().any(|v| v.message == "is not a field");
         assert_eq!(
-            unknown,
-            case.by == By::Strict || case.name == "misspelt labels",
+            has_unknown_field,
+            case.by == ValidationStage::Strict || case.name == "misspelt labels",
             "{}",
             case.name
         );
-        if case.by == By::Rule {
-            assert_eq!(pairs(&violations), cel(&judge, &document), "{}", case.name);
+
+        if case.by == ValidationStage::Rule {
+            assert_eq!(
+                pairs(&violations),
+                cel(&validator, &document),
+                "{}",
+                case.name
+            );
         }
     }
 }
 
-/// A policy before and after a change.
-fn change(case: &Changed) -> (Value, Value) {
-    let mut set = case.from.clone();
-    let old = document(&case.base, &set);
-    set.extend(case.to.clone());
-    (old, document(&case.base, &set))
+/// Returns the policy before and after the update.
+fn change(case: &UpdateCase) -> (Value, Value) {
+    let mut overrides = case.from.clone();
+    let old = document(&case.base, &overrides);
+    overrides.extend(case.to.clone());
+    (old, document(&case.base, &overrides))
 }
 
 #[test]
 fn both_judges_agree_on_each_change() {
-    let judge = judge();
-    let cases: Vec<Changed> = read(&testdata("changes.yaml"));
+    let validator = judge();
+    let cases: Vec<UpdateCase> = read(&testdata("changes.yaml"));
+
     for case in cases {
         let (old, new) = change(&case);
-        let place = |document| validate(document).expect(&case.name).spec.place();
-        let violations = place(&old).forbids(&place(&new));
+        let location = |document| validate(document).expect(&case.name).spec.place();
+        let violations = location(&old).forbids(&location(&new));
+
         let fields: Vec<_> = violations.iter().map(|v| v.path.as_str()).collect();
         let expected: Vec<_> = case.field.as_deref().into_iter().collect();
         assert_eq!(fields, expected, "{}", case.name);
-        let told = cel_of_change(&judge, Some(&old), &new);
-        assert_eq!(pairs(&violations), told, "{}", case.name);
+
+        let cel_violations = cel_of_change(&validator, Some(&old), &new);
+        assert_eq!(pairs(&violations), cel_violations, "{}", case.name);
     }
 }
 
 #[test]
 fn every_rule_of_the_definition_is_broken_by_a_case() {
-    let judge = judge();
+    let validator = judge();
+
     let mut rules = BTreeSet::new();
-    collect_rules(&judge.schema, "", &mut rules);
+    collect_rules(&validator.schema, "", &mut rules);
     assert!(rules.len() > 50, "only {} rules found", rules.len());
-    let cases: Vec<Refused> = read(&testdata("refused.yaml"));
-    for case in cases.iter().filter(|case| case.by == By::Rule) {
-        for broken in cel(&judge, &document(&case.base, &case.set)) {
-            rules.remove(&broken);
+
+    let cases: Vec<RejectedCase> = read(&testdata("refused.yaml"));
+    for case in cases.iter().filter(|case| case.by == ValidationStage::Rule) {
+        for violation in cel(&validator, &document(&case.base, &case.set)) {
+            rules.remove(&violation);
         }
     }
-    let changes: Vec<Changed> = read(&testdata("changes.yaml"));
+
+    let changes: Vec<UpdateCase> = read(&testdata("changes.yaml"));
     for case in &changes {
         let (old, new) = change(case);
-        for broken in cel_of_change(&judge, Some(&old), &new) {
-            rules.remove(&broken);
+        for violation in cel_of_change(&validator, Some(&old), &new) {
+            rules.remove(&violation);
         }
     }
-    assert_eq!(rules, BTreeSet::new(), "no case breaks these rules");
+
+    assert_eq!(rules, BTreeSet::new(), "no case violates these rules");
 }
 
-/// The path and message of each rule. Every rule must have a message.
+/// Collects the path and message of each rule. Every rule must have a message.
 fn collect_rules(schema: &Value, path: &str, rules: &mut BTreeSet<(String, String)>) {
     for rule in schema["x-kubernetes-validations"]
         .as_array()
@@ -297,6 +337,7 @@ fn collect_rules(schema: &Value, path: &str, rules: &mut BTreeSet<(String, Strin
             "two rules at {path} have the same message"
         );
     }
+
     for (name, field) in schema["properties"].as_object().into_iter().flatten() {
         collect_rules(field, &format!("{path}.{name}"), rules);
     }
@@ -305,25 +346,27 @@ fn collect_rules(schema: &Value, path: &str, rules: &mut BTreeSet<(String, Strin
     }
 }
 
-/// Files are read without an API server, so the defaults must be the same.
+/// The sidecar reads policy files without an API server, so the Rust types must apply the same
+/// defaults as the schema.
 #[test]
 fn defaults_are_the_schemas() {
     let schema = schema();
     for (name, document) in policies() {
-        let by_schema = with_defaults(&schema, &document);
-        let by_types = serde_json::to_value(validate(&document).unwrap()).unwrap();
-        assert_eq!(by_types["spec"], by_schema["spec"], "{name}");
+        let from_schema = with_defaults(&schema, &document);
+        let from_types = serde_json::to_value(validate(&document).unwrap()).unwrap();
+        assert_eq!(from_types["spec"], from_schema["spec"], "{name}");
     }
 }
 
 #[test]
 fn no_refusal_repeats_a_value() {
-    let cases: Vec<Refused> = read(&testdata("refused.yaml"));
-    let mut looked_at = 0;
+    let cases: Vec<RejectedCase> = read(&testdata("refused.yaml"));
+    let mut cases_with_password = 0;
+
     for case in cases {
         let document = document(&case.base, &case.set);
         if document.to_string().contains("hunter2") {
-            looked_at += 1;
+            cases_with_password += 1;
             let violations = validate(&document).unwrap_err();
             assert!(
                 !format!("{violations:?}").contains("hunter2"),
@@ -332,5 +375,6 @@ fn no_refusal_repeats_a_value() {
             );
         }
     }
-    assert!(looked_at >= 4);
+
+    assert!(cases_with_password >= 4);
 }

@@ -1,9 +1,9 @@
-//! A bucket of S3, Google Cloud Storage or Azure Blob Storage.
+//! `spec.backend.bucket`: a bucket in S3, Google Cloud Storage or Azure Blob Storage.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::address::{self, MAX_ADDRESS, Port, User};
+use crate::address::{self, MAX_ADDRESS_LENGTH, Port, User};
 use crate::rule::Rule;
 use crate::rule::condition::{
     At,
@@ -12,42 +12,50 @@ use crate::rule::condition::{
 };
 use crate::{SecretRef, Tls};
 
-/// A bucket whose server has conditional writes.
+/// An object storage bucket. The server must support conditional writes.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct Bucket {
-    /// The bucket and an optional folder in it: `s3://bucket/prefix`, `gs://bucket/prefix` or `az://container/prefix`. Up to 512
-    /// characters.
-    #[schemars(length(min = 1, max = MAX_ADDRESS))]
+    /// The bucket and an optional path prefix: `s3://bucket/prefix`, `gs://bucket/prefix` or
+    /// `az://container/prefix`. Up to 512 characters.
+    #[schemars(length(min = 1, max = MAX_ADDRESS_LENGTH))]
     pub url: String,
-    /// The server, such as `https://minio:9000`. Absent: the cloud's own; `az://` needs that of the storage account. Up to 512 characters.
+    /// URL of the server, such as `https://minio:9000`. Up to 512 characters. If unset, the cloud
+    /// provider's standard endpoint is used. Required with `az://`, where it is the storage
+    /// account's endpoint.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schemars(length(min = 1, max = MAX_ADDRESS))]
+    #[schemars(length(min = 1, max = MAX_ADDRESS_LENGTH))]
     pub endpoint: Option<String>,
-    /// The region of an S3 bucket. Absent: that of the pod's identity, or us-east-1. 1 to 63 characters.
+    /// Region of an S3 bucket. 1 to 63 characters. If unset, the region of the pod's identity is
+    /// used, or else us-east-1.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 63), regex(pattern = "^[A-Za-z0-9_-]+$"))]
     pub region: Option<String>,
-    /// Secret with the keys username and password: access key id and secret key (S3), service account and its JSON key (Google),
-    /// storage account and its key (Azure). Absent: the pod's own identity. Re-read when it changes.
+    /// Secret with the keys `username` and `password`. They contain the access key ID and the
+    /// secret key for S3, the service account and its JSON key for Google, or the storage account
+    /// and its key for Azure. Reloaded when it changes. If unset, the pod's own identity is used.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub credentials_secret_ref: Option<SecretRef>,
-    /// TLS to the server. Absent: https:// verifies against the default authorities.
+    /// TLS settings for the server. If unset, an `https://` server is verified against the default
+    /// certificate authorities.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tls: Option<Tls>,
 }
 
 pub(crate) fn rules() -> Vec<Rule> {
-    let (url, endpoint) = (At::One("url"), At::Optional("endpoint"));
+    let url = At::One("url");
+    let endpoint = At::Optional("endpoint");
+
     let grammar = address::url(
         "https?",
         User::Refused,
         Port::Optional,
         "(/[A-Za-z0-9_-]+)*",
     );
-    let shape = "must be http://host:port or https://host:port";
-    let mut rules = address::rules(endpoint, grammar, shape);
-    let tls = !has("tls") | endpoint.all(StartsWith("https://"));
+    let format_message = "must be http://host:port or https://host:port";
+    let mut rules = address::rules(endpoint, grammar, format_message);
+
+    let tls_uses_https = !has("tls") | endpoint.all(StartsWith("https://"));
     rules.extend([
         Rule::texts(
             url,
@@ -59,7 +67,8 @@ pub(crate) fn rules() -> Vec<Rule> {
             url.all(!StartsWith("az://")) | has("endpoint"),
             "is needed with az://, such as https://account.blob.core.windows.net",
         ),
-        Rule::new("tls", tls, "needs an https:// endpoint").forbidden(),
+        Rule::new("tls", tls_uses_https, "needs an https:// endpoint").forbidden(),
     ]);
+
     rules
 }

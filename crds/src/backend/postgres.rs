@@ -1,9 +1,9 @@
-//! `PostgreSQL`, by rows of a table, with or without advisory locks.
+//! `spec.backend.postgres`: rows in a `PostgreSQL` table, with or without advisory locks.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::address::{self, MAX_ADDRESS};
+use crate::address::{self, MAX_ADDRESS_LENGTH};
 use crate::rule::Rule;
 use crate::rule::condition::{
     At,
@@ -12,49 +12,55 @@ use crate::rule::condition::{
 };
 use crate::{SecretRef, Tls};
 
-/// The most servers that a URL names.
+/// The maximum number of servers in one URL.
 const MAX_SERVERS: u32 = 8;
-/// The database's name, after its slash.
+/// Matches the path of a URL: a slash and the database name.
 const DATABASE: &str = "/[A-Za-z0-9_-]{1,63}";
-/// A database at a Unix socket, as libpq writes it. The system takes 107 bytes, of which the server's file name is a part.
+/// Matches the libpq URL of a database behind a Unix socket. A socket path is limited to 107 bytes,
+/// which must leave room for the file name that the server appends to the directory.
 const AT_SOCKET: &str = "^postgres(ql)?://([^/?#@ ]*@)?/[A-Za-z0-9_-]{1,63}[?]host=/[A-Za-z0-9_./-]{1,90}(&port=[1-9][0-9]{0,4})?$";
 
-/// How a lock is kept.
+/// How a lock is stored in the database.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize, JsonSchema)]
 pub enum PostgresMode {
-    /// By a row and an advisory lock of the session.
+    /// As a row plus a session-level advisory lock.
     #[default]
     Advisory,
-    /// By a row alone.
+    /// As a row only.
     Row,
 }
 
-/// `PostgreSQL` 12 or newer.
+/// A `PostgreSQL` database, version 12 or newer.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct Postgres {
-    /// The server and database: postgres://host:port/database. Port 5432 when left out. A user name may stand before the
-    /// host, a password may not: it belongs into the Secret. Up to 8 servers of one cluster may be named, as in
-    /// postgres://a:5432,b:5432/database: the primary serves, and servers that are not one cluster are refused. For a Unix
-    /// socket on the sidecar's machine: postgres:///database?host=/run/postgresql. No other parameters. Up to 512
-    /// characters.
-    #[schemars(length(min = 1, max = MAX_ADDRESS))]
+    /// The server and database: `postgres://host:port/database`. The port defaults to 5432. The URL
+    /// may contain a user name, but no password: put that in the Secret. It may list up to 8
+    /// servers of one cluster, as in `postgres://a:5432,b:5432/database`. The sidecar then uses the
+    /// primary, and refuses servers that do not form one cluster. For a Unix socket on the
+    /// sidecar's machine, use `postgres:///database?host=/run/postgresql`. Other parameters are not
+    /// allowed. Up to 512 characters.
+    #[schemars(length(min = 1, max = MAX_ADDRESS_LENGTH))]
     pub url: String,
-    /// How a lock is kept: Advisory (a row, and an advisory lock of one pinned connection a sidecar; commits do not wait for
-    /// the disk; needs a direct connection) or Row (a row alone, on the disk before it is
-    /// answered; works behind a transaction pooler). Default Advisory.
+    /// How a lock is stored. Advisory uses a row plus an advisory lock on one pinned connection per
+    /// sidecar. Its commits do not wait for the disk, and it requires a direct connection. Row uses
+    /// only a row, which is flushed to disk before the lock is granted, and works behind a
+    /// transaction pooler. Default Advisory.
     #[serde(default)]
     pub mode: PostgresMode,
-    /// Schema of Pawl's tables; made on first use where the user may. 1 to 63 characters of lower-case letters, digits and
-    /// _, not starting with a digit or pg_. Default pawl.
+    /// Schema that contains Pawl's tables. It is created on first use if the user has permission. 1
+    /// to 63 lower-case letters, digits and underscores, not starting with a digit or `pg_`.
+    /// Default pawl.
     #[serde(default = "default_schema")]
     #[schemars(length(min = 1, max = 63), regex(pattern = "^[a-z_][a-z0-9_]*$"))]
     pub schema: String,
-    /// Secret whose keys username (may be missing) and password are used to log in; its username wins over the URL's.
-    /// Absent: no password. Re-read when it changes.
+    /// Secret with the keys `username` (optional) and `password`, used to authenticate. Its user
+    /// name takes precedence over the one in the URL. Reloaded when it changes. If unset, no
+    /// password is sent.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub credentials_secret_ref: Option<SecretRef>,
-    /// TLS to the server, verified in full. Absent: plain text. Not with a Unix socket.
+    /// TLS settings for the server, whose certificate and name are both verified. Not allowed with
+    /// a Unix socket. If unset, the connection is not encrypted.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tls: Option<Tls>,
 }
@@ -64,15 +70,22 @@ fn default_schema() -> String {
 }
 
 pub(crate) fn rules() -> Vec<Rule> {
-    let servers = address::url_of_cluster("postgres(ql)?", MAX_SERVERS, DATABASE);
-    let shape = "must be postgres://host:port/database, with up to 8 servers host:port,host:port and without parameters, or \
+    let tcp_url = address::url_of_cluster("postgres(ql)?", MAX_SERVERS, DATABASE);
+    let format_message = "must be postgres://host:port/database, with up to 8 servers host:port,host:port and without parameters, or \
                  postgres:///database?host=/directory for a Unix socket";
-    let mut rules = address::rules(At::One("url"), format!("{servers}|{AT_SOCKET}"), shape);
-    let tls = !has("tls") | At::One("url").all(!Contains("?host=/"));
-    let no_tls =
+    let mut rules = address::rules(
+        At::One("url"),
+        format!("{tcp_url}|{AT_SOCKET}"),
+        format_message,
+    );
+
+    let tls_uses_tcp = !has("tls") | At::One("url").all(!Contains("?host=/"));
+    let tls_message =
         "must be absent with a Unix socket, which has no TLS and does not leave the machine";
-    let reserved = "must not start with pg_, which PostgreSQL keeps for itself";
-    rules.push(Rule::new("tls", tls, no_tls).forbidden());
-    rules.push(Rule::texts(At::One("schema"), !StartsWith("pg_"), reserved).forbidden());
+    rules.push(Rule::new("tls", tls_uses_tcp, tls_message).forbidden());
+
+    let schema_message = "must not start with pg_, which PostgreSQL keeps for itself";
+    rules.push(Rule::texts(At::One("schema"), !StartsWith("pg_"), schema_message).forbidden());
+
     rules
 }

@@ -1,128 +1,136 @@
-//! One Redis or Valkey, in any of its three topologies.
+//! `spec.backend.redis`: one Redis or Valkey deployment, which is standalone, managed by Sentinel,
+//! or a cluster.
 
 use std::ops::RangeInclusive;
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::address::{self, MAX_ADDRESS, Port, User};
+use crate::address::{self, MAX_ADDRESS_LENGTH, Port, User};
 use crate::duration::HOUR;
 use crate::rule::Rule;
 use crate::rule::condition::{At, Test::StartsWith, has};
 use crate::{ApiDuration, SecretRef, Tls};
 
-/// Path of a Redis URL: the number of the database.
+/// Matches the optional path of a Redis URL, which is the database number.
 pub(crate) const DATABASE: &str = "(/[0-9]{0,5})?";
 pub(crate) const SCHEMES: &str = "rediss?";
-/// A server at a Unix socket. The system takes 107 bytes for its path.
+/// Matches the URL of a Unix socket. A socket path is limited to 107 bytes.
 const AT_SOCKET: &str = "^unix:///[A-Za-z0-9_./-]{1,106}([?]db=[0-9]{1,5})?$";
 
-/// Bounds of `keepTokens`.
+/// The allowed range of `keepTokens`, in milliseconds.
 ///
-/// All that is known of a key is kept together: its last token, its shared holders, and when its holder was lost. The last call
-/// sets the time for all of it, also that of another policy with the same `keys.prefix`. So the shortest time outlasts the
-/// longest ttl (1h) and the longest `lockDelay` after it (10m) of any policy, and leaves 50 minutes for clocks: that of a server
-/// that is corrected, or that of a replica which takes over.
+/// All state of a key is stored together and expires together: its last token, its shared holders,
+/// and the time at which its holder was lost. The latest call sets that expiry, even for state
+/// written by another policy with the same `keys.prefix`. The minimum must therefore exceed any
+/// policy's maximum ttl (1h) plus its maximum `lockDelay` (10m). The remaining 50 minutes allow for
+/// clock changes, such as a correction of the server's clock or a failover to a replica.
 pub(crate) const KEEP_TOKENS: RangeInclusive<u64> = 2 * HOUR..=720 * HOUR;
 
-/// What to do when the server may evict keys, and so forget locks.
+/// What to do if the server may evict keys, which would lose locks.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize, JsonSchema)]
 pub enum Eviction {
-    /// Grant nothing while `maxmemory-policy` is other than `noeviction`.
+    /// Grant no locks unless `maxmemory-policy` is `noeviction`.
     #[default]
     Refuse,
-    /// Take the risk; the condition says so.
+    /// Accept the risk, and report it in the policy's condition.
     Allow,
 }
 
-/// One Redis or Valkey. Exactly one of url, sentinel and cluster says where it is.
+/// One Redis or Valkey deployment. Exactly one of `url`, `sentinel` and `cluster` must be set.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 pub struct Redis {
-    /// A standalone server: redis://host:port/database, or rediss:// for TLS. Port 6379 and database 0 when left out. A
-    /// user name may stand before the host, a password may not: it belongs into the Secret. For a Unix socket on the
-    /// sidecar's machine: unix:///run/redis/redis.sock, with ?db=number for another database. Up to 512 characters.
+    /// A standalone server: `redis://host:port/database`, or `rediss://` for TLS. The port defaults
+    /// to 6379 and the database to 0. The URL may contain a user name, but no password: put that in
+    /// the Secret. For a Unix socket on the sidecar's machine, use `unix:///run/redis/redis.sock`,
+    /// and append `?db=number` to select another database. Up to 512 characters.
     #[serde(skip_serializing_if = "Option::is_none")]
-    #[schemars(length(min = 1, max = MAX_ADDRESS))]
+    #[schemars(length(min = 1, max = MAX_ADDRESS_LENGTH))]
     pub url: Option<String>,
-    /// A primary that Redis Sentinel finds and replaces.
+    /// A primary that is discovered and failed over by Redis Sentinel.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub sentinel: Option<RedisSentinel>,
-    /// A Redis Cluster. A lock lies on one of its nodes.
+    /// A Redis Cluster. Each lock is stored on one of its nodes.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub cluster: Option<RedisCluster>,
-    /// Secret whose keys username (may be missing) and password are used to log in. Absent: no password. Re-read when it
-    /// changes.
+    /// Secret with the keys `username` (optional) and `password`, used to authenticate. Reloaded
+    /// when it changes. If unset, no password is sent.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub credentials_secret_ref: Option<SecretRef>,
-    /// TLS to the server. It needs a rediss:// URL; rediss:// without it verifies against the default authorities.
+    /// TLS settings for the server. If `url` is set, it must start with `rediss://`. If `tls` is
+    /// unset, a `rediss://` server is verified against the default certificate authorities.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub tls: Option<Tls>,
-    /// How many replicas must confirm a lock (WAIT) before it is granted; with fewer it is taken back and refused with 503.
-    /// 0 to 5. Default 0: none, and a failover may forget locks.
+    /// Number of replicas that must confirm a lock (with WAIT) before it is granted. If fewer
+    /// confirm, the lock is rolled back and the request fails with status 503. With 0, a failover
+    /// may lose locks. 0 to 5. Default 0.
     #[schemars(range(min = 0, max = 5))]
     pub wait_replicas: u32,
-    /// What to do when the server may evict keys, and so forget locks (maxmemory-policy other than noeviction): Refuse
-    /// (grant nothing and say so) or Allow (take the risk and say so). Default Refuse.
+    /// What to do if the server may evict keys, which would lose locks. This is the case unless
+    /// `maxmemory-policy` is `noeviction`. Refuse grants no locks, and Allow accepts the risk. Both
+    /// report the problem. Default Refuse.
     pub eviction: Eviction,
-    /// How long the last fencing token of a key is kept after the key's last use. Tokens climb even if the server's clock is
-    /// set back by up to this much. A key that is not used any more takes about 200 bytes of the server's memory for this
-    /// long. 2h to 720h. Absent: 24h.
+    /// How long a key's last fencing token is kept after the key was last used. Tokens keep
+    /// increasing even if the server's clock is set back by up to this much. For this long, each
+    /// unused key occupies about 200 bytes of the server's memory. 2h to 720h. If unset, 24h.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub keep_tokens: Option<ApiDuration>,
 }
 
-/// A primary that Redis Sentinel finds.
+/// A primary that is discovered through Redis Sentinel.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct RedisSentinel {
-    /// Name of the primary, as in the Sentinels' configuration. 1 to 128 characters of letters, digits, dot,
-    /// underscore and hyphen.
+    /// Name of the primary in the Sentinels' configuration. 1 to 128 letters, digits, dots,
+    /// underscores and hyphens.
     #[schemars(length(min = 1, max = 128), regex(pattern = "^[A-Za-z0-9._-]+$"))]
     pub master_name: String,
-    /// The Sentinels, host:port each (usually port 26379). 1 to 15, all different.
+    /// Addresses of the Sentinels, as `host:port` (usually port 26379). 1 to 15 distinct addresses.
     #[schemars(
         length(min = 1, max = 15),
-        inner(length(min = 1, max = MAX_ADDRESS)),
+        inner(length(min = 1, max = MAX_ADDRESS_LENGTH)),
         extend("x-kubernetes-list-type" = "set")
     )]
     pub nodes: Vec<String>,
-    /// Number of the database at the primary. 0 to 99999. Default 0.
+    /// Database number on the primary. 0 to 99999. Default 0.
     #[serde(default)]
     #[schemars(range(min = 0, max = 99_999))]
     pub database: u32,
-    /// Secret whose keys username (may be missing) and password are used to log in at the Sentinels. Absent: no password
-    /// there.
+    /// Secret with the keys `username` (optional) and `password`, used to authenticate to the
+    /// Sentinels. If unset, no password is sent to them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub credentials_secret_ref: Option<SecretRef>,
 }
 
-/// A Redis Cluster.
+/// A Redis Cluster, which is discovered through its seed nodes.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct RedisCluster {
-    /// Nodes to ask first for the rest of the cluster, host:port each. 1 to 15, all different.
+    /// Seed nodes from which the rest of the cluster is discovered, as `host:port`. 1 to 15
+    /// distinct addresses.
     #[schemars(
         length(min = 1, max = 15),
-        inner(length(min = 1, max = MAX_ADDRESS)),
+        inner(length(min = 1, max = MAX_ADDRESS_LENGTH)),
         extend("x-kubernetes-list-type" = "set")
     )]
     pub nodes: Vec<String>,
 }
 
-/// Which of the three it is.
+/// The topology that a [`RedisSpec`] selects, with its settings.
 #[derive(Clone, Copy, PartialEq, Debug)]
 pub enum RedisTopology<'a> {
-    /// A URL.
+    /// A single server, with its URL.
     Standalone(&'a str),
-    /// Found through Sentinels.
+    /// A primary that is discovered through Sentinels.
     Sentinel(&'a RedisSentinel),
-    /// A cluster.
+    /// A Redis Cluster.
     Cluster(&'a RedisCluster),
 }
 
 impl Redis {
-    /// Which of the three it is. Always `Some` in a validated policy; `None` when none or several are set.
+    /// Returns the selected topology, or `None` unless exactly one is set. Always `Some` for a
+    /// validated policy.
     pub fn topology(&self) -> Option<RedisTopology<'_>> {
         match (&self.url, &self.sentinel, &self.cluster) {
             (Some(url), None, None) => Some(RedisTopology::Standalone(url)),
@@ -132,7 +140,8 @@ impl Redis {
         }
     }
 
-    /// Is the connection encrypted?
+    /// Returns whether connections use TLS, because `tls` is set or the URL starts with
+    /// `rediss://`.
     pub fn uses_tls(&self) -> bool {
         self.tls.is_some()
             || self
@@ -143,26 +152,33 @@ impl Redis {
 }
 
 pub(crate) fn rules() -> Vec<Rule> {
-    let url = At::Optional("url");
-    let server = address::url(SCHEMES, User::Allowed, Port::Optional, DATABASE);
-    let shape = "must be redis://host:port/database, rediss://host:port/database or unix:///path/of/the.sock";
-    let tls = !has("tls") | url.all(StartsWith("rediss://"));
     let mut rules = vec![Rule::one_of(["url", "sentinel", "cluster"])];
-    rules.extend(address::rules(url, format!("{server}|{AT_SOCKET}"), shape));
+
+    let url = At::Optional("url");
+    let tcp_url = address::url(SCHEMES, User::Allowed, Port::Optional, DATABASE);
+    let format_message = "must be redis://host:port/database, rediss://host:port/database or unix:///path/of/the.sock";
+    rules.extend(address::rules(
+        url,
+        format!("{tcp_url}|{AT_SOCKET}"),
+        format_message,
+    ));
+
+    let tls_uses_rediss = !has("tls") | url.all(StartsWith("rediss://"));
     rules.extend([
         Rule::new(
             "tls",
-            tls,
+            tls_uses_rediss,
             "needs a rediss:// URL; a Unix socket has no TLS",
         )
         .forbidden(),
         Rule::within("keepTokens", KEEP_TOKENS),
     ]);
+
     rules
 }
 
-/// The rules of `sentinel` and `cluster`.
+/// Returns the rules for the `nodes` list of `sentinel` and `cluster`.
 pub(crate) fn node_rules() -> Vec<Rule> {
-    let shape = "must be host:port each";
-    address::rules(At::Each("nodes"), address::host_and_port(), shape)
+    let format_message = "must be host:port each";
+    address::rules(At::Each("nodes"), address::host_and_port(), format_message)
 }

@@ -19,10 +19,12 @@ fn yaml_and_json_read_alike() {
         Some(BackendKind::Redis)
     );
     assert_eq!(policy.spec.lease.ttl, ApiDuration::from_secs(10));
+
     let json = serde_json::to_string_pretty(&policy)
         .unwrap()
         .replace("  ", "\t");
     assert_eq!(parse(&json).unwrap(), policy);
+
     assert_eq!(
         parse(&format!("\u{feff}---\n# a comment\n{YAML}")).unwrap(),
         policy
@@ -36,7 +38,9 @@ fn fields_that_the_api_server_adds_are_accepted() {
     document["metadata"]["managedFields"] = serde_json::json!([{"manager": "kubectl"}]);
     document["metadata"]["creationTimestamp"] = "2026-01-01T00:00:00Z".into();
     document["metadata"]["namespace"] = "shop".into();
+
     let policy = parse(&document.to_string()).unwrap();
+
     assert_eq!(policy.metadata.namespace.as_deref(), Some("shop"));
     assert_eq!(policy.status, None);
 }
@@ -62,6 +66,7 @@ fn a_duplicate_field_is_refused() {
 #[test]
 fn only_one_document_is_accepted() {
     let policy = parse(YAML).unwrap();
+    // Empty documents before or after the policy are ignored.
     for text in [
         format!("{YAML}---\n"),
         format!("{YAML}---"),
@@ -70,13 +75,16 @@ fn only_one_document_is_accepted() {
     ] {
         assert_eq!(parse(&text).unwrap(), policy, "{text}");
     }
+
     assert!(matches!(
         error(&format!("{YAML}---\n{{}}\n")),
         ParseError::Several
     ));
+
     assert!(matches!(error(""), ParseError::Empty));
     assert!(matches!(error("# nothing\n"), ParseError::Empty));
     assert!(matches!(error("---\n"), ParseError::Empty));
+
     assert!(matches!(
         error(&format!("{YAML}---\n{YAML}")),
         ParseError::Several
@@ -93,17 +101,21 @@ fn long_and_deep_documents_are_refused() {
     assert_eq!(long.len(), MAX_DOCUMENT_BYTES);
     parse(&long).unwrap();
     assert!(matches!(error(&format!("{long}#")), ParseError::TooLong));
+
     assert!(matches!(error(&"[".repeat(60_000)), ParseError::TooDeep));
     assert!(matches!(error(&"[a: ".repeat(10_000)), ParseError::TooDeep));
+
     let balanced = format!("{YAML}# {}\n", "[{}]".repeat(1_000));
     parse(&balanced).unwrap();
+
     assert!(matches!(
         error(&"{\"a\":".repeat(10_000)),
         ParseError::Syntax(_)
     ));
 }
 
-/// Each level refers to the previous one nine times, so that a few lines would expand to a gigabyte.
+/// Each level refers to the previous one nine times, so these few lines would expand to a gigabyte
+/// (the "billion laughs" attack).
 #[test]
 fn a_bomb_of_aliases_is_refused() {
     let mut text = "a0: &a0 [x,x,x,x,x,x,x,x,x]\n".to_owned();
@@ -111,6 +123,7 @@ fn a_bomb_of_aliases_is_refused() {
         let alias = format!("*a{},", level - 1).repeat(9);
         text.extend([format!("a{level}: &a{level} [{alias}]\n")]);
     }
+
     assert!(matches!(error(&text), ParseError::Syntax(_)));
 }
 
@@ -130,6 +143,7 @@ fn tags_odd_keys_and_non_finite_numbers_are_refused() {
             "{text}"
         );
     }
+
     assert!(matches!(error("spec: .nan"), ParseError::Syntax(_)));
 }
 
@@ -138,6 +152,7 @@ fn errors_have_a_category_and_name_every_fault() {
     let error = error(
         "apiVersion: pawl.dev/v1alpha1\nkind: LockPolicy\nmetadata: {name: x}\nspec: {backend: {memory: {}}, lease: {ttl: 1d, tll: 1s}}\n",
     );
+
     assert_eq!(error.category(), "refused");
     let text = error.to_string();
     assert!(
@@ -145,6 +160,7 @@ fn errors_have_a_category_and_name_every_fault() {
         "{text}"
     );
     assert!(text.contains("spec.lease.tll: is not a field"), "{text}");
+
     assert_eq!(ParseError::TooLong.category(), "too_long");
     assert_eq!(ParseError::TooDeep.category(), "too_deep");
     assert_eq!(ParseError::Empty.category(), "empty");

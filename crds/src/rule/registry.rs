@@ -1,4 +1,4 @@
-//! Lists the rules of each object in a spec, and evaluates them.
+//! Lists the validation rules of each object in a spec, and evaluates them.
 
 use serde_json::Value;
 
@@ -6,10 +6,10 @@ use super::{Rule, condition::get};
 use crate::backend::{self, bucket, etcd, postgres, redis, redlock, zookeeper};
 use crate::{Violation, acquire, keys, lease, policy, sidecar};
 
-/// Makes the rules of one object.
+/// Builds the rules of one object.
 type Rules = fn() -> Vec<Rule>;
 
-/// The objects below `spec` that have rules.
+/// Every object that has rules, by its path relative to `spec`.
 pub(crate) const RULES: [(&str, Rules); 15] = [
     ("", policy::rules),
     ("backend", backend::rules),
@@ -28,18 +28,26 @@ pub(crate) const RULES: [(&str, Rules); 15] = [
     ("sidecar.resources", sidecar::rules),
 ];
 
-/// The violations in a spec whose defaults are filled in.
+/// Evaluates all rules on a spec whose defaults have been applied.
 pub(crate) fn violations(spec: &Value) -> Vec<Violation> {
     let mut violations = Vec::new();
     for (path, rules) in RULES {
         let object = get(spec, path);
-        for rule in if object.is_null() { vec![] } else { rules() } {
-            let mut names = vec!["spec", path, rule.field];
-            names.retain(|name| !name.is_empty());
+        if object.is_null() {
+            continue;
+        }
+
+        for rule in rules() {
+            let mut segments = vec!["spec", path, rule.field];
+            segments.retain(|segment| !segment.is_empty());
             for position in (rule.faults)(object) {
-                violations.push(Violation::new(names.join(".") + &position, &rule.message));
+                violations.push(Violation::new(
+                    segments.join(".") + &position,
+                    &rule.message,
+                ));
             }
         }
     }
+
     violations
 }

@@ -3,16 +3,18 @@ use kube::CustomResourceExt;
 use super::*;
 use crate::LockPolicy;
 
-/// The definition's schema without the parts that do not define a document's structure.
+/// Generates the CRD's schema, and strips everything that does not define a document's structure.
 fn made() -> Value {
     let definition = serde_json::to_value(LockPolicy::crd()).unwrap();
     let mut schema = definition["spec"]["versions"][0]["schema"]["openAPIV3Schema"].clone();
+
     schema["properties"]
         .as_object_mut()
         .unwrap()
         .remove("status");
     schema.as_object_mut().unwrap().remove("title");
     strip(&mut schema);
+
     schema
 }
 
@@ -21,6 +23,7 @@ fn strip(schema: &mut Value) {
     fields.retain(|keyword, _| {
         !["description", "default", "x-kubernetes-validations"].contains(&keyword.as_str())
     });
+
     for field in fields
         .get_mut("properties")
         .and_then(Value::as_object_mut)
@@ -36,11 +39,11 @@ fn strip(schema: &mut Value) {
 
 #[test]
 fn golden_the_schema_file_matches_the_types() {
-    let made = format!("{}\n", serde_json::to_string_pretty(&made()).unwrap());
-    expect_test::expect_file!["schema.json"].assert_eq(&made);
+    let generated = format!("{}\n", serde_json::to_string_pretty(&made()).unwrap());
+    expect_test::expect_file!["schema.json"].assert_eq(&generated);
 }
 
-/// A keyword that the check does not know would be skipped.
+/// The structural check would silently ignore a keyword that it does not support.
 #[test]
 fn the_schema_has_only_keywords_that_are_checked() {
     fn visit(schema: &Value) {
@@ -56,17 +59,20 @@ fn the_schema_has_only_keywords_that_are_checked() {
             let is_known = keyword == "type" || known.split(' ').any(|known| known == keyword);
             assert!(is_known, "{keyword} is not checked: {schema}");
         }
+
         assert_ne!(schema["nullable"], true);
         assert_ne!(schema["x-kubernetes-list-type"], "map");
         assert_eq!(schema["minimum"].is_null(), schema["maximum"].is_null());
         if let Some(pattern) = schema["pattern"].as_str() {
             regex_lite::Regex::new(pattern).unwrap();
         }
+
         let fields = schema["properties"]
             .as_object()
             .into_iter()
             .flat_map(Map::values);
         fields.chain(schema.get("items")).for_each(visit);
     }
+
     visit(&SCHEMA);
 }

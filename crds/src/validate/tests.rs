@@ -9,23 +9,24 @@ fn everything() -> Value {
     serde_yaml::from_str(EVERYTHING).unwrap()
 }
 
-/// Every place in a document, as a JSON pointer.
-fn places(value: &Value, at: &str, into: &mut Vec<String>) {
-    into.push(at.to_owned());
+/// Collects the JSON pointer of `value` and of everything nested in it.
+fn places(value: &Value, pointer: &str, pointers: &mut Vec<String>) {
+    pointers.push(pointer.to_owned());
     match value {
         Value::Object(fields) => fields
             .iter()
-            .for_each(|(name, value)| places(value, &format!("{at}/{name}"), into)),
+            .for_each(|(name, value)| places(value, &format!("{pointer}/{name}"), pointers)),
         Value::Array(items) => {
             items
                 .iter()
                 .enumerate()
-                .for_each(|(index, value)| places(value, &format!("{at}/{index}"), into));
+                .for_each(|(index, value)| places(value, &format!("{pointer}/{index}"), pointers));
         }
         _ => {}
     }
 }
 
+/// Generates values of every JSON type, including some that are valid for certain fields.
 fn odd_value() -> impl Strategy<Value = Value> {
     prop_oneof![
         Just(Value::Null),
@@ -60,31 +61,37 @@ fn odd_value() -> impl Strategy<Value = Value> {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(1_000))]
 
-    /// What the schema lets through, the types can read: no field's bounds in the schema are wider than its type. And what
-    /// is accepted reads as the same when it is written and read again.
+    /// Whatever the schema accepts can be deserialized, so no field has wider bounds than its Rust
+    /// type. An accepted policy also survives a serialization round trip unchanged.
     #[test]
     fn the_types_read_what_the_schema_lets_through(
         changes in prop::collection::vec((any::<prop::sample::Index>(), odd_value()), 1..4),
     ) {
         let mut document = everything();
-        for (place, value) in changes {
-            let mut all = Vec::new();
-            places(&document, "", &mut all);
-            let place = &all[place.index(all.len())];
-            if let Some(at) = document.pointer_mut(place) {
-                *at = value;
+        for (index, value) in changes {
+            let mut pointers = Vec::new();
+            places(&document, "", &mut pointers);
+            let pointer = &pointers[index.index(pointers.len())];
+            if let Some(target) = document.pointer_mut(pointer) {
+                *target = value;
             }
         }
+
         match validate(&document) {
             Ok(policy) => {
-                let again = serde_json::to_value(&policy).unwrap();
-                prop_assert_eq!(validate(&again), Ok(policy));
+                let serialized = serde_json::to_value(&policy).unwrap();
+                prop_assert_eq!(validate(&serialized), Ok(policy));
             }
             Err(violations) => {
                 prop_assert!(!violations.is_empty());
                 for violation in violations {
-                    let whole = violation.message == "must be an object";
-                    prop_assert!(!violation.path.is_empty() || whole, "{}", violation.message);
+                    // A deserialization error would have an empty path.
+                    let is_not_an_object = violation.message == "must be an object";
+                    prop_assert!(
+                        !violation.path.is_empty() || is_not_an_object,
+                        "{}",
+                        violation.message
+                    );
                     prop_assert!(!violation.to_string().chars().any(char::is_control));
                 }
             }
@@ -99,11 +106,13 @@ fn each_fault_is_reported_at_once() {
     document["metadata"]["name"] = json!("A");
     document["spec"]["lease"]["ttl"] = json!("1d");
     document["spec"]["keys"]["maxHeld"] = json!(0);
+
     let paths: Vec<_> = validate(&document)
         .unwrap_err()
         .into_iter()
         .map(|violation| violation.path)
         .collect();
+
     assert_eq!(
         paths,
         [
@@ -130,7 +139,9 @@ fn strange_field_names_cannot_forge_a_log_line() {
     let mut document = everything();
     document["spec"]["x\n2026 INFO granted"] = json!(1);
     document["metadata"]["y\u{1b}[31m"] = json!(1);
+
     let violations = validate(&document).unwrap_err();
+
     assert_eq!(violations.len(), 2);
     assert!(
         violations

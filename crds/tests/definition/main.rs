@@ -1,6 +1,7 @@
-//! Tests that the generated files match the types, and that the definition is complete and bounded.
+//! Tests that the generated files match the types, and that every field of the CRD is documented
+//! and bounded.
 
-#![allow(clippy::unwrap_used, clippy::panic, reason = "helpers of tests")]
+#![allow(clippy::unwrap_used, clippy::panic, reason = "test helpers")]
 
 mod backends;
 mod reference;
@@ -11,7 +12,7 @@ use kube::CustomResourceExt;
 use pawl_crds::LockPolicy;
 use serde_json::Value;
 
-/// Compares a file, relative to this crate, with the generated text.
+/// Asserts that the golden file at `path`, relative to this crate, contains `generated`.
 fn golden(path: &str, generated: &str) {
     expect_test::expect_file![Path::new(env!("CARGO_MANIFEST_DIR")).join(path)]
         .assert_eq(generated);
@@ -23,7 +24,8 @@ fn definition() -> Value {
     definition
 }
 
-/// The typed definition prints bounds as `10.0`; the file shows `10`.
+/// Converts whole floating-point numbers to integers. The typed CRD serializes a bound as `10.0`,
+/// but the file should show `10`.
 fn whole_numbers(value: &mut Value) {
     match value {
         Value::Object(fields) => fields.values_mut().for_each(whole_numbers),
@@ -77,7 +79,9 @@ fn the_columns_are_those_of_the_contract() {
         .iter()
         .map(|column| column["name"].as_str().unwrap().to_uppercase())
         .collect();
+
     assert_eq!(names, ["READY", "BACKEND", "ORDER", "TTL", "PODS", "AGE"]);
+
     assert_eq!(
         definition["spec"]["names"]["shortNames"],
         serde_json::json!(["lp"])
@@ -89,35 +93,39 @@ fn the_columns_are_those_of_the_contract() {
     );
 }
 
-/// Without bounds the API server cannot estimate the cost of rules, and objects in etcd may grow without limit.
+/// Without bounds, the API server cannot estimate the cost of the CEL rules, and objects in etcd
+/// could grow without limit.
 #[test]
 fn every_field_is_described_and_bounded() {
-    let mut faults = Vec::new();
-    let mut fields = 0;
-    check_field(root(&definition()), "", &mut fields, &mut faults);
-    assert!(fields > 100, "only {fields} fields found");
-    assert_eq!(faults, Vec::<String>::new());
+    let mut errors = Vec::new();
+    let mut field_count = 0;
+    check_field(root(&definition()), "", &mut field_count, &mut errors);
+
+    assert!(field_count > 100, "only {field_count} fields found");
+    assert_eq!(errors, Vec::<String>::new());
 }
 
-fn check_field(schema: &Value, path: &str, fields: &mut usize, faults: &mut Vec<String>) {
-    let mut need = |keyword: &str| {
+/// Recursively checks that `schema` has bounds, and that each of its fields has a description.
+fn check_field(schema: &Value, path: &str, field_count: &mut usize, errors: &mut Vec<String>) {
+    let mut require = |keyword: &str| {
         if schema.get(keyword).is_none() {
-            faults.push(format!("{path} has no {keyword}"));
+            errors.push(format!("{path} has no {keyword}"));
         }
     };
+
     match schema["type"].as_str() {
         Some("string") if schema["enum"].is_array() || schema["format"] == "date-time" => {}
-        Some("string") => need("maxLength"),
+        Some("string") => require("maxLength"),
         Some("array") => {
-            need("maxItems");
-            need("x-kubernetes-list-type");
-            check_field(&schema["items"], &format!("{path}[]"), fields, faults);
+            require("maxItems");
+            require("x-kubernetes-list-type");
+            check_field(&schema["items"], &format!("{path}[]"), field_count, errors);
         }
         Some("integer") => {
-            need("minimum");
+            require("minimum");
             // The API server assigns generations, which have no upper bound.
             if !path.ends_with("observedGeneration") {
-                need("maximum");
+                require("maximum");
             }
         }
         Some("object") => {}
@@ -127,50 +135,58 @@ fn check_field(schema: &Value, path: &str, fields: &mut usize, faults: &mut Vec<
                 (None, &Value::Bool(true)),
                 "{path}"
             );
-            need("maxLength");
+            require("maxLength");
         }
     }
+
     for (name, field) in schema["properties"].as_object().into_iter().flatten() {
         let path = format!("{path}.{name}");
-        *fields += 1;
-        let text = field["description"].as_str().unwrap_or_default();
-        if text.len() < 15 || !text.ends_with('.') || text.contains('\n') || text.contains('`') {
-            faults.push(format!("{path} is not described: {text:?}"));
+        *field_count += 1;
+        let description = field["description"].as_str().unwrap_or_default();
+        if description.len() < 15
+            || !description.ends_with('.')
+            || description.contains('\n')
+            || description.contains('`')
+        {
+            errors.push(format!("{path} has no valid description: {description:?}"));
         }
-        check_field(field, &path, fields, faults);
+        check_field(field, &path, field_count, errors);
     }
 }
 
 /// A missing or wrong default in the description would mislead readers of `kubectl explain`.
 #[test]
 fn every_default_is_in_the_description() {
-    let mut faults = Vec::new();
+    let mut errors = Vec::new();
     let definition = definition();
     check_default(
         &root(&definition)["properties"]["spec"],
         "spec",
-        &mut faults,
+        &mut errors,
     );
-    assert_eq!(faults, Vec::<String>::new());
+
+    assert_eq!(errors, Vec::<String>::new());
 }
 
-fn check_default(schema: &Value, path: &str, faults: &mut Vec<String>) {
+fn check_default(schema: &Value, path: &str, errors: &mut Vec<String>) {
     for (name, field) in schema["properties"].as_object().into_iter().flatten() {
         let path = format!("{path}.{name}");
-        let text = field["description"].as_str().unwrap_or_default();
-        let said = match &field["default"] {
+        let description = field["description"].as_str().unwrap_or_default();
+        let expected = match &field["default"] {
             Value::Null | Value::Object(_) => String::new(),
             Value::String(default) if default.is_empty() => "Default empty".to_owned(),
             Value::String(default) => format!("Default {default}"),
             Value::Array(_) => "Default: ".to_owned(),
             default => format!("Default {default}"),
         };
-        if !text.contains(&said) {
-            faults.push(format!("{path} does not say {said:?}"));
+
+        if !description.contains(&expected) {
+            errors.push(format!("{path} does not mention {expected:?}"));
         }
-        if field["default"].is_null() && text.contains("Default ") {
-            faults.push(format!("{path} describes a default that it does not have"));
+        if field["default"].is_null() && description.contains("Default ") {
+            errors.push(format!("{path} describes a default that it does not have"));
         }
-        check_default(field, &path, faults);
+
+        check_default(field, &path, errors);
     }
 }

@@ -30,23 +30,27 @@ A change reaches running pods without a restart, with [a few exceptions](injecti
 `keys.prefix`, see [Move a policy](move-a-policy.md).
 ";
 
-/// The fields of the types that occur in several places, by the title of their section.
+/// The schemas of the types that several fields use, by the title of their section.
 type Shared<'a> = BTreeMap<&'static str, &'a Value>;
 
-/// The whole page.
+/// Renders the whole page from the CRD's root schema.
 pub(crate) fn page(root: &Value) -> String {
-    let (mut page, mut shared) = (OPENING.to_owned(), Shared::new());
+    let mut page = OPENING.to_owned();
+    let mut shared = Shared::new();
+
     section(&mut page, "spec", &root["properties"]["spec"], &mut shared);
     for (title, schema) in shared.clone() {
         write!(page, "\n## {title}\n").unwrap();
         items(&mut page, schema, &mut shared);
     }
+
     let status = &root["properties"]["status"];
     section(&mut page, "status", status, &mut shared);
+
     page
 }
 
-/// The title of the section of a field's type, if that type occurs in several places.
+/// Returns the title of the section for a field's type, if several fields use that type.
 fn shared_title(name: &str) -> Option<&'static str> {
     match name {
         "tls" => Some("TLS"),
@@ -63,16 +67,18 @@ fn has_section(name: &str, field: &Value) -> bool {
     field["type"] == "object" && shared_title(name).is_none()
 }
 
+/// Writes the section for the object at `path`, followed by the sections of its nested objects.
 fn section<'a>(page: &mut String, path: &str, schema: &'a Value, shared: &mut Shared<'a>) {
     write!(page, "\n## {path}\n").unwrap();
-    if let Some(about) = schema["description"].as_str() {
-        writeln!(page, "{}", escaped(about)).unwrap();
+    if let Some(description) = schema["description"].as_str() {
+        writeln!(page, "{}", escaped(description)).unwrap();
     }
     items(page, schema, shared);
+
     // The backends come last, because a reader needs only one of them.
-    let mut below: Vec<_> = fields(schema).collect();
-    below.sort_by_key(|(name, _)| *name == "backend");
-    for (name, field) in below {
+    let mut children: Vec<_> = fields(schema).collect();
+    children.sort_by_key(|(name, _)| *name == "backend");
+    for (name, field) in children {
         if has_section(name, field) {
             section(page, &format!("{path}.{name}"), field, shared);
         } else if field["items"]["type"] == "object" {
@@ -81,11 +87,11 @@ fn section<'a>(page: &mut String, path: &str, schema: &'a Value, shared: &mut Sh
     }
 }
 
-/// Lists the fields that have no section of their own.
+/// Writes a list item for each field that has no section of its own.
 fn items<'a>(page: &mut String, schema: &'a Value, shared: &mut Shared<'a>) {
     let listed = fields(schema).filter(|(name, field)| !has_section(name, field));
-    for (place, (name, field)) in listed.enumerate() {
-        let mut facts = match shared_title(name) {
+    for (index, (name, field)) in listed.enumerate() {
+        let mut details = match shared_title(name) {
             Some(title) => {
                 let first = shared.entry(title).or_insert(field);
                 assert_eq!(first["properties"], field["properties"], "{name}");
@@ -95,18 +101,27 @@ fn items<'a>(page: &mut String, schema: &'a Value, shared: &mut Shared<'a>) {
         };
         let mut required = schema["required"].as_array().into_iter().flatten();
         if required.any(|required| required == name) {
-            facts.push_str(", required");
+            details.push_str(", required");
         }
-        // Most descriptions name the default themselves, because `kubectl explain` does not show it.
-        let about = field["description"].as_str().unwrap_or_default();
-        if !field["default"].is_null() && !about.contains("Default") {
-            write!(facts, ", default `{}`", field["default"]).unwrap();
+
+        // Most descriptions state the default themselves, because `kubectl explain` does not show
+        // it.
+        let description = field["description"].as_str().unwrap_or_default();
+        if !field["default"].is_null() && !description.contains("Default") {
+            write!(details, ", default `{}`", field["default"]).unwrap();
         }
-        let gap = if place == 0 { "\n" } else { "" };
-        writeln!(page, "{gap}- `{name}` ({facts}): {}", escaped(about)).unwrap();
+
+        let gap = if index == 0 { "\n" } else { "" };
+        writeln!(
+            page,
+            "{gap}- `{name}` ({details}): {}",
+            escaped(description)
+        )
+        .unwrap();
     }
 }
 
+/// Returns the name of a field's type as the reference displays it.
 fn kind(field: &Value) -> String {
     let is_duration = field["pattern"] == pawl_crds::ApiDuration::PATTERN;
     match field["type"].as_str() {
@@ -129,7 +144,7 @@ fn kind(field: &Value) -> String {
     }
 }
 
-/// Text in which Markdown finds no emphasis and no tags.
+/// Escapes the characters that Markdown would interpret as emphasis or HTML tags.
 fn escaped(text: &str) -> String {
     text.replace('*', "\\*")
         .replace('_', "\\_")
