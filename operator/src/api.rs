@@ -1,4 +1,4 @@
-//! Calls to the API server.
+//! Helpers for calling the Kubernetes API server.
 
 use std::time::Duration;
 
@@ -9,16 +9,16 @@ use kube::{
 };
 use pawl_crds::names::FIELD_MANAGER;
 
-/// Timeout of each call, except for watches and the reads of the webhook.
+/// The timeout of each API call. It does not apply to watches or to the webhook's reads.
 pub(crate) const CALL_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Why a call to the API server failed.
+/// The reason why a call to the API server failed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum CallError {
-    /// The API server refused the call, or could not be reached.
+    /// The API server rejected the call or could not be reached.
     #[error("{0}")]
     Refused(#[from] kube::Error),
-    /// No answer arrived in time; the request may have been applied.
+    /// No response arrived in time. The request may still have been applied.
     #[error("the API server did not answer within {} s", CALL_TIMEOUT.as_secs())]
     Timeout,
 }
@@ -31,17 +31,18 @@ impl CallError {
         }
     }
 
-    /// Whether the object has changed since it was read.
+    /// Returns whether the call conflicted with another write (HTTP 409), typically because the
+    /// object has changed since it was read.
     pub(crate) fn is_conflict(&self) -> bool {
         self.code() == Some(409)
     }
 
-    /// Whether the object does not exist.
+    /// Returns whether the object does not exist (HTTP 404).
     pub(crate) fn is_missing(&self) -> bool {
         self.code() == Some(404)
     }
 
-    /// A stable word for logs and metrics.
+    /// Returns a stable label for logs and metrics.
     pub(crate) fn category(&self) -> &'static str {
         match self.code() {
             Some(409) => "conflict",
@@ -54,19 +55,21 @@ impl CallError {
     }
 }
 
-/// Makes one call with a timeout of [`CALL_TIMEOUT`]. Cancelling it does not undo a write: the API server may have
-/// applied it.
+/// Runs one API call with a timeout of [`CALL_TIMEOUT`]. Cancelling the call does not undo a write,
+/// which the API server may already have applied.
 ///
 /// # Errors
-/// [`CallError`].
-pub(crate) async fn call<T>(call: impl Future<Output = kube::Result<T>>) -> Result<T, CallError> {
-    match tokio::time::timeout(CALL_TIMEOUT, call).await {
-        Ok(answer) => Ok(answer?),
+/// Returns a [`CallError`] if the call fails or times out.
+pub(crate) async fn call<T>(
+    request: impl Future<Output = kube::Result<T>>,
+) -> Result<T, CallError> {
+    match tokio::time::timeout(CALL_TIMEOUT, request).await {
+        Ok(result) => Ok(result?),
         Err(_) => Err(CallError::Timeout),
     }
 }
 
-/// The objects of one namespace, or of all.
+/// Returns an [`Api`] for the objects in `namespace`, or in all namespaces if it is `None`.
 pub(crate) fn scoped<K>(client: &Client, namespace: Option<&str>) -> Api<K>
 where
     K: Resource<DynamicType = (), Scope = NamespaceResourceScope>,
@@ -77,7 +80,7 @@ where
     }
 }
 
-/// Parameters of a creation or an update that name the operator as the writer.
+/// Returns the parameters for a create or update, with the operator as the field manager.
 pub(crate) fn post_params() -> PostParams {
     PostParams {
         field_manager: Some(FIELD_MANAGER.to_owned()),
@@ -85,7 +88,7 @@ pub(crate) fn post_params() -> PostParams {
     }
 }
 
-/// The same for a patch of any kind.
+/// Returns the parameters for any kind of patch, with the operator as the field manager.
 pub(crate) fn patch_params() -> PatchParams {
     PatchParams::apply(FIELD_MANAGER)
 }

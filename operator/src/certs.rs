@@ -1,24 +1,29 @@
-//! The webhook's certificate: issued by the operator itself, or read from a directory.
+//! Manages the webhook's TLS certificate, which the operator either issues itself or reads from a
+//! directory.
 //!
 //! # Certificates that the operator issues
-//! Each replica creates a CA and a serving certificate in memory, and adds its CA to the `caBundle` of the
-//! MutatingWebhookConfiguration. API servers trust every CA in that bundle. No private key leaves the process, so
-//! read access to Secrets is not enough to impersonate the webhook, and the operator needs no access to Secrets.
+//! Each replica generates a CA and a serving certificate in memory, and adds its CA to the
+//! `caBundle` of the MutatingWebhookConfiguration. API servers trust every CA in that bundle. No
+//! private key leaves the process, so read access to Secrets is not enough to impersonate the
+//! webhook, and the operator needs no access to Secrets.
 //!
-//! | step of a rotation | API servers trust | this replica serves |
-//! |---|---|---|
-//! | new CA created and published | old and new | old |
-//! | new CA seen in the configuration, then [`Timing::settle`] passed | old and new | old |
-//! | switched to the new certificate | old and new | new |
-//! | [`Timing::settle`] passed again, old CA removed | new | new |
+//! A rotation has four steps, two of which wait for [`RotationTiming::propagation_delay`]:
+//!
+//! | step                                            | API servers trust | this replica serves |
+//! |-------------------------------------------------|-------------------|---------------------|
+//! | generate and publish a new CA                   | old and new       | old                 |
+//! | observe the new CA in the bundle, then wait     | old and new       | old                 |
+//! | switch to the new certificate                   | old and new       | new                 |
+//! | wait again, then remove the old CA              | new               | new                 |
 //!
 //! # Invariants
-//! - A certificate is served only after API servers have had time to trust its CA. The replica is not ready before it
-//!   serves its first certificate.
-//! - CA certificates that others put into the bundle stay. The CA of a replica is removed when it has expired or its
-//!   pod no longer exists.
-//! - When a file or the API server cannot be read, the last good certificate is served on.
-//! - The configuration is written only when its content has to change.
+//! - A certificate is served only after API servers have had time to trust its CA. The replica is
+//!   not ready until it serves its first certificate.
+//! - CA certificates that third parties put into the bundle are preserved. A replica's CA is
+//!   removed when it has expired or its pod no longer exists.
+//! - If a file cannot be read or the API server is unreachable, the last good certificate stays in
+//!   use.
+//! - The webhook configuration is written only when its content has to change.
 
 use std::{path::PathBuf, sync::Arc, time::Duration};
 
@@ -42,55 +47,58 @@ mod serving;
 
 use serving::Serving;
 
-/// Prefix of the common name of a replica's CA; the name of its pod follows.
+/// The prefix of the common name of a replica's CA. The rest is the name of the replica's pod.
 pub const AUTHORITY: &str = "pawl-operator/";
 
-/// A certificate that expires within this time is reported as a concern. The chart's alert uses the same limit.
+/// A certificate that expires within this time is reported as a concern. The chart's alert uses the
+/// same threshold.
 const EXPIRY_WARNING: Duration = Duration::from_hours(1);
 
-/// Source of the certificate.
+/// Where the webhook's certificate comes from.
 #[derive(Clone)]
 pub enum Source {
-    /// The operator issues it.
+    /// The operator issues and rotates the certificate itself.
     SelfSigned(SelfSignedConfig),
-    /// `tls.crt` and `tls.key` in a directory, re-read when they change. The `caBundle` is left to whoever fills the
-    /// directory.
+    /// The files `tls.crt` and `tls.key` in this directory, which are reloaded when they change.
+    /// Whoever provides the files also has to maintain the `caBundle`.
     Folder(PathBuf),
 }
 
 /// Settings for certificates that the operator issues.
 #[derive(Clone)]
 pub struct SelfSignedConfig {
-    /// Client of the API server, to publish the CA.
+    /// The Kubernetes client that publishes the CA.
     pub client: Client,
-    /// Name of the MutatingWebhookConfiguration.
+    /// The name of the MutatingWebhookConfiguration.
     pub configuration: String,
-    /// Name of the Service that API servers call.
+    /// The name of the Service that API servers call.
     pub service: String,
     /// The operator's namespace.
     pub namespace: String,
     /// The name of this replica's pod.
     pub pod: String,
-    /// Lifetimes and pauses.
+    /// The lifetime of the certificates, and the delays of their rotation.
     pub timing: Timing,
 }
 
-/// Lifetimes and pauses.
+/// The lifetime of self-signed certificates, and the delays of their rotation.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Timing {
-    /// Lifetime of CAs and certificates; they are renewed after two thirds of it.
+    /// The lifetime of CAs and certificates. They are rotated after two thirds of it.
     pub lifetime: Duration,
-    /// Pause between publishing the first CA and serving its certificate, because API servers learn of the new bundle
-    /// by a watch.
+    /// The delay between publishing the first CA and serving its certificate. API servers learn of
+    /// the new bundle through a watch, which takes a moment.
     pub start: Duration,
-    /// The same pause in a rotation. It is longer, because the old certificate still works.
+    /// The corresponding delay during a rotation. It can be longer than the one at startup, because
+    /// the old certificate still works in the meantime.
     pub settle: Duration,
-    /// How often the bundle is checked when no change was seen.
+    /// How often the bundle is checked while the watch reports no change.
     pub check: Duration,
 }
 
 impl Default for Timing {
-    /// A lifetime of 24 hours, pauses of 5 s and one minute, and a check every 10 minutes.
+    /// Returns a lifetime of 24 hours, a startup delay of 5 seconds, a propagation delay of one
+    /// minute, and a check interval of 10 minutes.
     fn default() -> Self {
         Self {
             lifetime: Duration::from_hours(24),
@@ -111,11 +119,11 @@ pub struct Certs {
 }
 
 impl Certs {
-    /// Serves no certificate before [`Certs::run`], and keeps the operator unready until it serves one that API
-    /// servers trust.
+    /// Creates the manager. It provides no certificate until [`CertificateManager::run`] is called,
+    /// and keeps the operator unready until it has one that API servers trust.
     ///
     /// # Errors
-    /// When the metric is registered already: a bug.
+    /// Fails if the expiry metric is already registered, which is a bug.
     pub fn new(
         source: Source,
         clock: Clock,
@@ -126,6 +134,7 @@ impl Certs {
             "pawl_operator_certificate_expiry_timestamp_seconds",
             "Expiry of the certificate that the webhook serves, in seconds since 1970; 0 before there is one.",
         )?;
+
         Ok(Self {
             source,
             clock,
@@ -135,23 +144,27 @@ impl Certs {
         })
     }
 
-    /// The resolver that the TLS server asks for the certificate in each handshake.
+    /// Returns the resolver from which the TLS server gets the certificate for each handshake.
     pub fn resolver(&self) -> Arc<dyn ResolvesServerCert> {
         self.serving.clone()
     }
 
-    /// Renews or reloads the certificate for ever. Cancel safe: the current certificate stays in use.
+    /// Rotates or reloads the certificate forever.
+    ///
+    /// This is cancel safe: the current certificate stays in use.
     pub async fn run(self) {
         let concern = self.readiness.concern("certificate");
+
         match self.source {
             Source::SelfSigned(config) => {
-                let end = self.readiness.concern("certificate/end");
+                let expiry_concern = self.readiness.concern("certificate/end");
                 self_signed::run(
                     config,
                     self.clock,
                     &self.serving,
                     self.latch,
-                    [&concern, &end],
+                    &concern,
+                    &expiry_concern,
                 )
                 .await;
             }
@@ -162,14 +175,19 @@ impl Certs {
     }
 }
 
-/// Reports a concern while the certificate that is served expires soon, or has expired.
+/// Raises `concern` if the served certificate expires soon or has expired, and clears it otherwise.
 fn report_expiry(not_after: i64, now: WallTime, concern: &Concern) {
-    let left = not_after.saturating_sub(now.unix_seconds());
-    if left > i64::try_from(EXPIRY_WARNING.as_secs()).unwrap_or(i64::MAX) {
+    let remaining = not_after.saturating_sub(now.unix_seconds());
+    if remaining > i64::try_from(EXPIRY_WARNING.as_secs()).unwrap_or(i64::MAX) {
         concern.clear();
     } else {
-        concern.raise(format!("the webhook's certificate expires in {left} s"));
-        tracing::error!(left_s = left, "the webhook's certificate expires soon");
+        concern.raise(format!(
+            "the webhook's certificate expires in {remaining} s"
+        ));
+        tracing::error!(
+            remaining_s = remaining,
+            "the webhook's certificate expires soon"
+        );
     }
 }
 

@@ -1,14 +1,19 @@
-//! `pawl-operator check-webhook`: does the API server reach the webhook?
+//! The subcommand `pawl-operator check-webhook`, which tests that the API server can reach the
+//! webhook.
 //!
-//! The check creates a pod by a dry run. The pod names no policy and an invalid port, so the webhook has to refuse
-//! it. Only the webhook can give that refusal, so it proves that the webhook's configuration, the Service, the
-//! certificate and the operator work. Nothing is stored, and no policy needs to exist.
+//! The check creates a pod in a dry run. The pod names no policy and sets an invalid port, so the
+//! webhook has to deny it. Only the webhook can produce that denial, which proves that the webhook
+//! configuration, the Service, the certificate and the operator all work. Nothing is stored, and no
+//! policy needs to exist.
 //!
-//! | answer of the API server | meaning |
-//! |---|---|
-//! | denied by the webhook | it works |
-//! | created | no webhook was called: its configuration is missing or does not select the namespace |
-//! | anything else | the webhook was not reached: retried until the timeout |
+//! The API server's response is interpreted as follows:
+//!
+//! - The webhook denied the pod: the check succeeds.
+//! - The pod was created: no webhook was called, because its configuration is missing or does not
+//!   select the namespace.
+//! - Anything else: the webhook was not reached.
+//!
+//! In the last two cases, the check retries until its timeout.
 
 use std::{ffi::OsString, process::ExitCode, time::Duration};
 
@@ -22,9 +27,10 @@ use pawl_crds::{
 use pawl_kit::cli;
 use serde_json::json;
 
-/// The webhook's name in its configuration. The API server quotes it in a refusal.
+/// The webhook's name in its configuration. The API server quotes it when the webhook denies a
+/// request.
 pub const WEBHOOK: &str = "inject.pawl.dev";
-/// Pause between two attempts.
+/// The delay between two attempts.
 const RETRY_PERIOD: Duration = Duration::from_secs(1);
 
 /// Waits until the API server reaches the webhook; changes nothing.
@@ -39,17 +45,20 @@ struct Args {
     timeout: ApiDuration,
 }
 
-/// Runs the subcommand; `args` begin with its name. Exits with 0 when the webhook answered, 1 when it did not, and 64
-/// for bad arguments.
+/// Runs the subcommand. The first item of `args` is the subcommand's name.
+///
+/// The exit code is 0 if the webhook responded, 1 if it did not, and 64 for invalid arguments.
 pub async fn main(args: impl IntoIterator<Item = OsString>) -> ExitCode {
     let args: Args = match cli::parse(args) {
         Ok(args) => args,
         Err(code) => return code,
     };
+
     let checked = match Client::try_default().await {
         Ok(client) => check(client, &args.namespace, args.timeout.as_std()).await,
         Err(error) => Err(CheckError::Client(error)),
     };
+
     match &checked {
         Ok(()) => println!("the webhook answers"),
         Err(error) => eprintln!("pawl-operator: {error}"),
@@ -60,29 +69,30 @@ pub async fn main(args: impl IntoIterator<Item = OsString>) -> ExitCode {
 /// Why the check failed.
 #[derive(Debug, thiserror::Error)]
 pub enum CheckError {
-    /// The client of the API server cannot be created.
+    /// The Kubernetes client could not be created.
     #[error("the API server cannot be reached: {0}")]
     Client(#[source] kube::Error),
-    /// The webhook did not answer before the timeout.
+    /// The webhook did not respond before the timeout.
     #[error("the webhook does not answer within {within:?}: {last}")]
     Timeout {
-        /// The timeout.
+        /// How long the check retried.
         within: Duration,
-        /// The result of the last attempt.
+        /// Why the last attempt failed.
         last: String,
     },
 }
 
-/// Retries until the webhook answers, for at most `within`. Cancel safe.
+/// Retries until the webhook responds, for at most `timeout`. This is cancel safe.
 ///
 /// # Errors
-/// [`CheckError::Timeout`] with the result of the last attempt.
+/// Returns [`CheckError::Timeout`] with the reason why the last attempt failed.
 pub async fn check(client: Client, namespace: &str, within: Duration) -> Result<(), CheckError> {
     let pods: Api<Pod> = Api::namespaced(client, namespace);
     let dry_run = PostParams {
         dry_run: true,
         ..PostParams::default()
     };
+
     let mut last = "not tried".to_owned();
     let tries = async {
         loop {
@@ -95,17 +105,20 @@ pub async fn check(client: Client, namespace: &str, within: Duration) -> Result<
             tokio::time::sleep(RETRY_PERIOD).await;
         }
     };
+
     let ended = tokio::time::timeout(within, tries).await;
     ended.map_err(|_| CheckError::Timeout { within, last })
 }
 
+/// Returns whether an error message of the API server reports a denial by Pawl's webhook.
 fn is_denied(message: &str) -> bool {
     message.contains(&format!(
         "admission webhook \"{WEBHOOK}\" denied the request"
     ))
 }
 
-/// A pod that has the label, names no policy, and is admitted to namespaces that enforce the `restricted` standard.
+/// Builds a pod that requests a sidecar but names no policy. It complies with the `restricted` Pod
+/// Security Standard, so that the check also works in namespaces that enforce it.
 fn pod() -> Pod {
     let pod = json!({
         "metadata": {
@@ -127,7 +140,7 @@ fn pod() -> Pod {
             }],
         },
     });
-    serde_json::from_value(pod).expect("it is a pod")
+    serde_json::from_value(pod).expect("the JSON is a valid pod")
 }
 
 #[cfg(test)]
@@ -138,6 +151,7 @@ mod tests {
     fn only_a_refusal_by_the_webhook_proves_that_it_works() {
         let denied = "admission webhook \"inject.pawl.dev\" denied the request: pawl.dev/policies: names no policy";
         assert!(is_denied(denied));
+
         for other in [
             "Internal error occurred: failed calling webhook \"inject.pawl.dev\": failed to call webhook: connection refused",
             "admission webhook \"other.example.org\" denied the request: no",

@@ -1,4 +1,4 @@
-//! The command line. All settings are checked before anything is opened.
+//! Command-line parsing. All settings are validated before any socket or connection is opened.
 
 #![allow(rustdoc::invalid_html_tags, reason = "the comments are the help texts")]
 
@@ -21,7 +21,7 @@ mod defaults;
 
 use defaults::DefaultArgs;
 
-/// The program's name in help, logs and errors.
+/// The program's name, as shown in help, logs and error messages.
 pub const PROGRAM: &str = "pawl-operator";
 
 const EXAMPLES: &str = "\
@@ -42,12 +42,13 @@ Exit codes:
   1   a task failed, an address could not be bound, or the API server cannot be reached
   64  bad configuration";
 
-/// Injects the lock sidecar into pods, delivers LockPolicies to the sidecars, and writes the policies' status.
+/// Injects the lock sidecar into pods, delivers LockPolicies to the sidecars, and writes the
+/// policies' status.
 #[derive(Parser, Debug)]
 #[command(name = PROGRAM, version, after_help = EXAMPLES, max_term_width = 110)]
 pub struct Args {
-    /// Prefix of the names of the operator's objects: the Lease <release>-operator, the Service <release>-webhook and
-    /// the MutatingWebhookConfiguration 00-<release>-inject
+    /// Name prefix of the operator's objects: the Lease <release>-operator, the Service
+    /// <release>-webhook and the MutatingWebhookConfiguration 00-<release>-inject
     #[arg(
         long,
         env = "PAWL_RELEASE",
@@ -56,7 +57,8 @@ pub struct Args {
         help_heading = "Identity"
     )]
     release: String,
-    /// The operator's own namespace
+
+    /// Namespace that the operator runs in
     #[arg(
         long,
         env = "POD_NAMESPACE",
@@ -64,9 +66,11 @@ pub struct Args {
         help_heading = "Identity"
     )]
     namespace: String,
-    /// The name of the operator's own pod
+
+    /// Name of the pod that the operator runs in
     #[arg(long, env = "POD_NAME", value_name = "NAME", help_heading = "Identity")]
     pod_name: String,
+
     /// Watch only this namespace; can be repeated [default: all namespaces]
     #[arg(
         long = "watch-namespace",
@@ -77,7 +81,7 @@ pub struct Args {
     )]
     watch_namespaces: Vec<String>,
 
-    /// Image of the sidecar, unless the pod's annotations name one
+    /// Sidecar image, unless a pod's annotations override it
     #[arg(
         long,
         env = "PAWL_SIDECAR_IMAGE",
@@ -85,7 +89,8 @@ pub struct Args {
         help_heading = "Injection"
     )]
     sidecar_image: String,
-    /// Pull policy of that image: Always, IfNotPresent or Never
+
+    /// Pull policy of the sidecar image: Always, IfNotPresent or Never
     #[arg(
         long,
         env = "PAWL_SIDECAR_IMAGE_PULL_POLICY",
@@ -94,9 +99,12 @@ pub struct Args {
         help_heading = "Injection"
     )]
     sidecar_image_pull_policy: String,
+
     #[command(flatten)]
     defaults: DefaultArgs,
-    /// Address of the webhook (HTTPS, path /inject). [::] is every address of both families
+
+    /// Listen address of the webhook (HTTPS, path /inject). [::] listens on all IPv4 and IPv6
+    /// addresses
     #[arg(
         long,
         env = "PAWL_WEBHOOK_LISTEN",
@@ -105,8 +113,10 @@ pub struct Args {
         help_heading = "Injection"
     )]
     webhook_listen: String,
-    /// Source of the webhook's certificate: `self` lets the operator issue it and put its CA into the webhook's
-    /// configuration; a directory has tls.crt and tls.key, which are re-read when they change
+
+    /// Source of the webhook's certificate. With `self`, the operator issues it and adds its CA to
+    /// the webhook configuration. A directory must contain tls.crt and tls.key, which are reloaded
+    /// when they change
     #[arg(
         long,
         env = "PAWL_CERTS",
@@ -116,7 +126,8 @@ pub struct Args {
     )]
     certs: String,
 
-    /// Lifetime of certificates that the operator issues; it renews them after two thirds of it. 4h to 720h
+    /// Lifetime of the certificates that the operator issues, from 4h to 720h. They are rotated
+    /// after two thirds of their lifetime
     #[arg(
         long,
         env = "PAWL_CERTS_LIFETIME",
@@ -126,7 +137,7 @@ pub struct Args {
     )]
     certs_lifetime: String,
 
-    /// Address of /livez, /readyz, /metrics and /status
+    /// Listen address for /livez, /readyz, /metrics and /status
     #[arg(
         long,
         env = "PAWL_ADMIN",
@@ -135,8 +146,9 @@ pub struct Args {
         help_heading = "Operation"
     )]
     admin: String,
-    /// How long the webhook accepts new reviews after SIGTERM, because API servers keep sending them until they learn
-    /// that the pod ends. At most 1m
+
+    /// How long the webhook keeps accepting admission reviews after SIGTERM, because API servers
+    /// keep sending them until they notice that the pod is terminating. At most 1m
     #[arg(
         long,
         env = "PAWL_LINGER",
@@ -145,7 +157,8 @@ pub struct Args {
         help_heading = "Operation"
     )]
     linger: String,
-    /// How long reviews and writes in flight have to finish after that. At most 1m
+
+    /// How long in-flight reviews and writes may take to finish after the linger period. At most 1m
     #[arg(
         long,
         env = "PAWL_DRAIN_TIMEOUT",
@@ -154,53 +167,54 @@ pub struct Args {
         help_heading = "Operation"
     )]
     drain_timeout: String,
+
     #[command(flatten)]
     log: LogArgs,
 }
 
-/// The settings, checked.
+/// The operator's validated settings.
 #[derive(Clone, Debug)]
 pub struct Config {
-    /// Prefix of the names of the operator's objects.
+    /// The name prefix of the operator's objects.
     pub release: String,
-    /// The webhook's MutatingWebhookConfiguration.
+    /// The name of the webhook's MutatingWebhookConfiguration.
     pub webhook_configuration: String,
-    /// The operator's own namespace.
+    /// The namespace that the operator runs in.
     pub namespace: String,
-    /// The name of the operator's own pod.
+    /// The name of the pod that the operator runs in.
     pub pod_name: String,
-    /// The namespaces to watch; empty means all.
+    /// The namespaces to watch, sorted and without duplicates. An empty list means all namespaces.
     pub watch_namespaces: Vec<String>,
-    /// Image of the sidecar.
+    /// The sidecar image for pods that do not override it.
     pub sidecar_image: String,
-    /// Pull policy of that image.
+    /// The pull policy of the sidecar image.
     pub sidecar_image_pull_policy: PullPolicy,
-    /// Settings for pods that do not have their own.
+    /// The injection settings for pods that do not override them.
     pub defaults: Defaults,
-    /// Address of the webhook.
+    /// The address that the webhook listens on.
     pub webhook_listen: SocketAddr,
-    /// Source of the webhook's certificate.
+    /// Where the webhook's certificate comes from.
     pub certs: CertsFrom,
-    /// Lifetime of certificates that the operator issues.
+    /// The lifetime of the certificates that the operator issues, from 4 to 720 hours.
     pub certs_lifetime: Duration,
-    /// Address of the admin server.
+    /// The address that the admin server listens on.
     pub admin: SocketAddr,
-    /// How long the webhook accepts new reviews after the drain began.
+    /// How long the webhook keeps accepting new reviews after the drain has begun.
     pub linger: Duration,
-    /// How long the drain may take after that.
+    /// How long the drain may take after the linger period.
     pub drain_timeout: Duration,
-    /// Format of log lines.
+    /// Whether log lines are written as text or as JSON.
     pub log_format: LogFormat,
-    /// Which lines are logged.
+    /// Selects the events that are logged.
     pub log_filter: LogFilter,
 }
 
-/// Source of the webhook's certificate.
+/// Where the webhook's certificate comes from.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum CertsFrom {
-    /// The operator issues it.
+    /// The operator issues the certificate itself.
     SelfSigned,
-    /// A directory with `tls.crt` and `tls.key`.
+    /// The certificate is read from `tls.crt` and `tls.key` in this directory.
     Directory(PathBuf),
 }
 
@@ -220,19 +234,22 @@ const ADMIN: Setting = Setting::new("--admin", "PAWL_ADMIN");
 const LINGER: Setting = Setting::new("--linger", "PAWL_LINGER");
 const DRAIN_TIMEOUT: Setting = Setting::new("--drain-timeout", "PAWL_DRAIN_TIMEOUT");
 
-/// Longest release name. With the longest suffix, `-operator`, it still has to be a DNS label of at most 63
-/// characters.
+/// The maximum length of a release name. With the longest suffix, `-operator`, the name must still
+/// fit in a DNS label.
 const MAX_RELEASE: usize = 53;
+/// The maximum length of a DNS label (RFC 1123).
 const MAX_LABEL: usize = 63;
+/// The maximum length of a DNS subdomain (RFC 1123).
 const MAX_NAME: usize = 253;
+/// The maximum number of `--watch-namespace` values.
 const MAX_NAMESPACES: usize = 100;
 
 impl Config {
-    /// Reads the command line and the environment.
+    /// Parses and validates the command line and the environment.
     ///
     /// # Errors
-    /// The exit code to end with, after help or an error was printed: 0 for `--help` and `--version`, 64 for bad
-    /// configuration.
+    /// Prints the help text or an error, and returns the code to exit with: 0 for `--help` and
+    /// `--version`, or 64 for an invalid configuration.
     pub fn from_args(args: impl IntoIterator<Item = OsString>) -> Result<Self, ExitCode> {
         let args: Args = cli::parse(args)?;
         Self::try_from(args).map_err(|error| error.report(PROGRAM))
@@ -259,7 +276,9 @@ impl TryFrom<Args> for Config {
             drain_timeout,
             log,
         } = args;
+
         let (log_format, log_filter) = log.check()?;
+
         if watch_namespaces.len() > MAX_NAMESPACES {
             return Err(ConfigError::new(
                 WATCH_NAMESPACE,
@@ -273,9 +292,11 @@ impl TryFrom<Args> for Config {
             .collect::<Result<Vec<_>, _>>()?;
         watched.sort();
         watched.dedup();
+
         let release = label(RELEASE, release, MAX_RELEASE)?;
         Ok(Self {
-            // It sorts before those of service meshes, and the API server calls webhooks in the order of their configurations' names.
+            // The API server calls webhooks in the order of their configurations' names. The prefix
+            // `00-` puts this one before those of service meshes.
             webhook_configuration: format!("00-{release}-inject"),
             release,
             namespace: label(NAMESPACE, namespace, MAX_LABEL)?,
@@ -311,25 +332,27 @@ impl TryFrom<Args> for Config {
     }
 }
 
-/// Checks a DNS label (RFC 1123) of at most `longest` characters.
-fn label(setting: Setting, text: String, longest: usize) -> Result<String, ConfigError> {
-    if text.len() <= longest && !text.contains('.') && is_name(&text) {
+/// Validates a DNS label (RFC 1123) of at most `max_len` characters.
+fn label(setting: Setting, text: String, max_len: usize) -> Result<String, ConfigError> {
+    if text.len() <= max_len && !text.contains('.') && is_name(&text) {
         return Ok(text);
     }
+
     Err(ConfigError::new(
         setting,
         format!("`{}` is not a name", text.escape_debug()),
         format!(
-            "give 1 to {longest} lower-case letters, digits and hyphens, beginning and ending with a letter or digit"
+            "give 1 to {max_len} lower-case letters, digits and hyphens, beginning and ending with a letter or digit"
         ),
     ))
 }
 
-/// Checks a DNS subdomain (RFC 1123), which names of pods are.
+/// Validates the name of an object such as a pod, which must be a DNS subdomain (RFC 1123).
 fn name(setting: Setting, text: String) -> Result<String, ConfigError> {
     if text.len() <= MAX_NAME && text.split('.').all(is_name) {
         return Ok(text);
     }
+
     Err(ConfigError::new(
         setting,
         format!("`{}` is not the name of an object", text.escape_debug()),
@@ -337,20 +360,23 @@ fn name(setting: Setting, text: String) -> Result<String, ConfigError> {
     ))
 }
 
+/// Returns whether `text` consists of lower-case letters, digits and hyphens, and begins and ends
+/// with a letter or digit. The length is not checked.
 fn is_name(text: &str) -> bool {
-    let alphanumeric = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit();
+    let is_alphanumeric = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit();
     let bytes = text.as_bytes();
     bytes
         .iter()
-        .all(|byte| alphanumeric(*byte) || *byte == b'-')
-        && bytes.first().is_some_and(|first| alphanumeric(*first))
-        && bytes.last().is_some_and(|last| alphanumeric(*last))
+        .all(|byte| is_alphanumeric(*byte) || *byte == b'-')
+        && bytes.first().is_some_and(|first| is_alphanumeric(*first))
+        && bytes.last().is_some_and(|last| is_alphanumeric(*last))
 }
 
 fn image(text: String) -> Result<String, ConfigError> {
     if is_image(&text) {
         return Ok(text);
     }
+
     let problem = format!("`{}` is not an image", text.escape_debug());
     let remedy =
         "give an image with its tag or digest, such as ghcr.io/pawl-dev/pawl-sidecar:0.1.0";
@@ -364,20 +390,24 @@ fn pull_policy(text: &str) -> Result<PullPolicy, ConfigError> {
     })
 }
 
-/// Accepts a directory that does not exist yet, because it may be mounted later, and refuses a file.
+/// Parses the value of `--certs`. A regular file is rejected. A path that does not exist yet is
+/// accepted, because the directory may be mounted later.
 fn certs_from(text: String) -> Result<CertsFrom, ConfigError> {
     if text == "self" {
         return Ok(CertsFrom::SelfSigned);
     }
+
     let path = PathBuf::from(text);
     if path.as_os_str().is_empty() || path.is_file() {
         let problem = format!("`{}` is not a directory", path.display());
         let remedy = "give self, or a directory with tls.crt and tls.key";
         return Err(ConfigError::new(CERTS, problem, remedy));
     }
+
     Ok(CertsFrom::Directory(path))
 }
 
+/// Parses a duration that must be within `range`. `remedy` is the advice that the error gives.
 fn duration(
     setting: Setting,
     text: &str,
@@ -386,7 +416,7 @@ fn duration(
 ) -> Result<Duration, ConfigError> {
     let parsed: Result<ApiDuration, _> = text.parse();
     match parsed {
-        Ok(time) if range.contains(&time.as_std()) => Ok(time.as_std()),
+        Ok(value) if range.contains(&value.as_std()) => Ok(value.as_std()),
         _ => Err(ConfigError::new(
             setting,
             format!(

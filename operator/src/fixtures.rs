@@ -1,4 +1,5 @@
-//! Test fixtures: an API server in memory, and a manual clock that follows tokio's paused one.
+//! Test fixtures: an in-memory API server, and a helper that keeps a manual clock in step with
+//! tokio's paused clock.
 
 use std::{collections::BTreeMap, convert::Infallible, sync::Arc, time::Duration};
 
@@ -17,56 +18,63 @@ use tower_test::mock::{self, Handle, SendResponse};
 type ApiResponse = Response<UnsyncBoxBody<Bytes, Infallible>>;
 type Watch = mpsc::UnboundedSender<Result<Frame<Bytes>, Infallible>>;
 
-/// How the API server treats calls.
+/// How the fake API server handles calls.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(crate) enum Behavior {
-    /// It applies and answers them.
+    /// Applies each call and responds.
     #[default]
     Normal,
-    /// It refuses all of them with this code and applies none.
+    /// Rejects each call with this status code, without applying it.
     Refuses(u16),
-    /// It neither applies nor answers them.
+    /// Neither applies calls nor responds to them.
     Silent,
-    /// It applies them, but the answer is lost.
+    /// Applies each call, but never responds.
     Lossy,
-    /// It applies and answers them; the whole call takes this long.
+    /// Applies each call and responds, with this total latency. The call is applied halfway
+    /// through.
     Slow(Duration),
 }
 
-/// A call that arrived.
+/// A call that the fake API server has received.
 #[derive(Clone, Debug)]
 pub(crate) struct Call {
     pub(crate) at: Instant,
     pub(crate) method: Method,
     pub(crate) path: String,
     pub(crate) body: Value,
-    /// The status code of the answer; 0 if there was none.
+    /// The status code of the response, or 0 if no response was sent.
     pub(crate) code: u16,
 }
 
-/// An API server in memory with objects, `resourceVersion`s and watches. [`Behavior`] makes it fail. Clones share it.
+/// An in-memory API server that supports objects, `resourceVersion`s and watches. Use
+/// [`ApiBehavior`] to inject faults. Clones share the same state.
 #[derive(Clone)]
 pub(crate) struct FakeApi(Arc<Mutex<FakeCluster>>);
 
 struct FakeCluster {
     clock: Clock,
     behavior: Behavior,
+    /// The most recently assigned `resourceVersion`.
     version: u64,
+    /// The stored objects, by [`ResourceSelection::object_key`].
     objects: BTreeMap<String, Value>,
     watches: Vec<(Selection, Watch)>,
     calls: Vec<Call>,
+    /// The responses that are never sent. They are kept so that the calls hang instead of failing.
     unanswered: Vec<SendResponse<ApiResponse>>,
+    /// The path and object that another client writes just before the next write is handled.
     race: Option<(&'static str, Value)>,
-    /// Calls to paths that begin with this are refused with this code.
+    /// Calls whose path starts with this prefix are rejected with this status code.
     refused_below: Option<(&'static str, u16)>,
-    /// Events that are withheld from watches; none while they are delivered at once.
+    /// The events that are buffered while watches are paused, as (event type, key, object). `None`
+    /// while events are delivered immediately.
     held_back: Option<Vec<(&'static str, String, Value)>>,
 }
 
-/// The resource or collection that a path and its query select.
+/// The object or collection that a request's path and query refer to.
 #[derive(Clone, Debug)]
 struct Selection {
-    /// Path segments before the namespace.
+    /// The path segments that identify the API group and version, such as `api/v1`.
     root: String,
     namespace: Option<String>,
     plural: String,
@@ -87,23 +95,25 @@ impl Selection {
             }
             rest => (None, rest),
         };
+
         let query = uri.query().unwrap_or_default();
         let query = query.replace("%3D", "=").replace("%2F", "/");
-        let of = |key: &str| {
+        let query_param = |key: &str| {
             let mut pairs = query.split('&').filter_map(|pair| pair.split_once('='));
             pairs
                 .find(|(name, _)| *name == key)
                 .map(|(_, value)| value.to_owned())
         };
+
         Self {
             root: root.join("/"),
             namespace,
             plural: rest[0].to_owned(),
             name: rest.get(1).map(|name| (*name).to_owned()),
             is_status: rest.get(2) == Some(&"status"),
-            is_watch: of("watch").is_some(),
-            field: of("fieldSelector"),
-            label: of("labelSelector"),
+            is_watch: query_param("watch").is_some(),
+            field: query_param("fieldSelector"),
+            label: query_param("labelSelector"),
         }
     }
 
@@ -116,28 +126,31 @@ impl Selection {
         let metadata = &object["metadata"];
         let is_kind = key.starts_with(&format!("{}/", self.root))
             && key.contains(&format!("/{}/", self.plural));
-        let is_equal = |pair: &str, of: &Value| {
-            pair.split_once('=')
-                .is_none_or(|(name, value)| of[name] == value)
+
+        let matches_selector = |selector: &str, fields: &Value| {
+            selector
+                .split_once('=')
+                .is_none_or(|(name, value)| fields[name] == value)
         };
+
         is_kind
             && self
                 .namespace
                 .as_deref()
                 .is_none_or(|namespace| metadata["namespace"] == namespace)
-            && self
-                .field
-                .as_deref()
-                .is_none_or(|field| is_equal(field.trim_start_matches("metadata."), metadata))
+            && self.field.as_deref().is_none_or(|field| {
+                matches_selector(field.trim_start_matches("metadata."), metadata)
+            })
             && self
                 .label
                 .as_deref()
-                .is_none_or(|label| is_equal(label, &metadata["labels"]))
+                .is_none_or(|label| matches_selector(label, &metadata["labels"]))
     }
 }
 
 impl FakeApi {
-    /// An empty API server, a client of it, and a future that has to run beside the test.
+    /// Returns an empty API server, a client for it, and the server's future, which must be polled
+    /// alongside the test.
     pub(crate) fn new(clock: Clock) -> (Self, Client, impl Future<Output = ()>) {
         let (service, calls) = mock::pair::<Request<Body>, ApiResponse>();
         let api = Self(Arc::new(Mutex::new(FakeCluster {
@@ -152,60 +165,63 @@ impl FakeApi {
             refused_below: None,
             held_back: None,
         })));
-        let serving = api.clone().serve(calls);
-        (api, Client::new(service, "default"), serving)
+
+        let server = api.clone().serve(calls);
+        (api, Client::new(service, "default"), server)
     }
 
     pub(crate) fn behave(&self, behavior: Behavior) {
         self.state().behavior = behavior;
     }
 
-    /// Takes all calls since the last time.
+    /// Removes and returns all recorded calls.
     pub(crate) fn calls(&self) -> Vec<Call> {
         std::mem::take(&mut self.state().calls)
     }
 
-    /// Takes all calls since the last time, and returns those that write.
+    /// Removes all recorded calls, and returns only the writes among them.
     pub(crate) fn writes(&self) -> Vec<Call> {
         let calls = self.calls().into_iter();
         calls.filter(|call| call.method != Method::GET).collect()
     }
 
-    /// The object at a path.
+    /// Returns the object at `path`, if it exists.
     pub(crate) fn get(&self, path: &'static str) -> Option<Value> {
         let selection = Selection::of(&Uri::from_static(path));
         let key = selection.key(selection.name.as_deref()?);
         self.state().objects.get(&key).cloned()
     }
 
-    /// Stores an object, as another client would.
+    /// Stores an object on behalf of another client.
     pub(crate) fn put(&self, path: &'static str, object: Value) {
         self.state().put(path, object);
     }
 
-    /// Merges a patch into an object, as another client would.
+    /// Applies a JSON merge patch to an object on behalf of another client.
     pub(crate) fn patch(&self, path: &'static str, patch: &Value) {
         let mut object = self.get(path).unwrap_or_default();
         json_patch::merge(&mut object, patch);
         self.put(path, object);
     }
 
-    /// Lets another client write this object just before the next write arrives, which then conflicts.
+    /// Makes another client write `object` just before the next write is handled, so that the
+    /// latter conflicts.
     pub(crate) fn race_next_write(&self, path: &'static str, object: Value) {
         self.state().race = Some((path, object));
     }
 
-    /// Refuses calls to paths that begin with this; `None` ends it.
-    pub(crate) fn refuse_below(&self, refused_below: Option<(&'static str, u16)>) {
-        self.state().refused_below = refused_below;
+    /// Rejects calls whose path starts with the given prefix, using the given status code. `None`
+    /// stops rejecting them.
+    pub(crate) fn refuse_below(&self, prefix_and_code: Option<(&'static str, u16)>) {
+        self.state().refused_below = prefix_and_code;
     }
 
-    /// Withholds events from watches.
+    /// Starts buffering watch events instead of delivering them.
     pub(crate) fn hold_watches(&self) {
         self.state().held_back = Some(Vec::new());
     }
 
-    /// Delivers the withheld events.
+    /// Delivers the buffered watch events and stops buffering.
     pub(crate) fn release_watches(&self) {
         let mut state = self.state();
         for (kind, key, object) in state.held_back.take().unwrap_or_default() {
@@ -213,10 +229,11 @@ impl FakeApi {
         }
     }
 
-    /// Deletes an object, as another client would.
+    /// Deletes an object on behalf of another client.
     pub(crate) fn delete(&self, path: &'static str) {
         let selection = Selection::of(&Uri::from_static(path));
         let key = selection.key(selection.name.as_deref().unwrap_or_default());
+
         let mut state = self.state();
         if let Some(object) = state.objects.remove(&key) {
             state.notify_watches("DELETED", &key, &object);
@@ -224,23 +241,25 @@ impl FakeApi {
     }
 
     async fn serve(self, mut calls: Handle<Request<Body>, ApiResponse>) {
-        while let Some((request, answer)) = calls.next_request().await {
+        while let Some((request, responder)) = calls.next_request().await {
             let (parts, body) = request.into_parts();
             let body = body.collect().await.unwrap().to_bytes();
             let body: Value = serde_json::from_slice(&body).unwrap_or_default();
+
             let behavior = self.state().behavior;
-            if let Behavior::Slow(by) = behavior {
-                tokio::time::sleep(by / 2).await;
+            if let Behavior::Slow(latency) = behavior {
+                tokio::time::sleep(latency / 2).await;
             }
-            let done =
+            let reply =
                 self.state()
                     .handle(&parts.method, &parts.uri, &parts.headers, body, behavior);
-            if let Behavior::Slow(by) = behavior {
-                tokio::time::sleep(by / 2).await;
+            if let Behavior::Slow(latency) = behavior {
+                tokio::time::sleep(latency / 2).await;
             }
-            match done {
-                Some(done) => answer.send_response(done),
-                None => self.state().unanswered.push(answer),
+
+            match reply {
+                Some(reply) => responder.send_response(reply),
+                None => self.state().unanswered.push(responder),
             }
         }
     }
@@ -257,6 +276,7 @@ impl FakeCluster {
         self.store(&selection, &name, object);
     }
 
+    /// Handles and records one call. Returns `None` if no response is to be sent.
     fn handle(
         &mut self,
         method: &Method,
@@ -270,15 +290,17 @@ impl FakeCluster {
         {
             self.put(path, object);
         }
+
         let selection = Selection::of(uri);
         let is_strategic = headers
             .get(CONTENT_TYPE)
             .is_some_and(|kind| kind == "application/strategic-merge-patch+json");
-        let refused_below = self
+        let rejection = self
             .refused_below
-            .filter(|(below, _)| uri.path().starts_with(below));
-        let done = match behavior {
-            _ if let Some((_, code)) = refused_below => Err(code),
+            .filter(|(prefix, _)| uri.path().starts_with(prefix));
+
+        let result = match behavior {
+            _ if let Some((_, code)) = rejection => Err(code),
             Behavior::Refuses(code) => Err(code),
             Behavior::Silent => Err(0),
             Behavior::Normal | Behavior::Lossy | Behavior::Slow(_) => {
@@ -288,10 +310,11 @@ impl FakeCluster {
                 self.done(method, &selection, body.clone(), is_strategic)
             }
         };
-        let (code, answer) = match done {
+        let (code, payload) = match result {
             Ok(object) => (200, object),
             Err(code) => (code, failure(code)),
         };
+
         let is_lost = matches!(behavior, Behavior::Silent | Behavior::Lossy);
         self.calls.push(Call {
             at: self.clock.now(),
@@ -300,10 +323,13 @@ impl FakeCluster {
             body,
             code: if is_lost { 0 } else { code },
         });
-        let whole = Full::new(Bytes::from(answer.to_string()));
-        (!is_lost).then(|| response(code, whole.boxed_unsync()))
+
+        let full_body = Full::new(Bytes::from(payload.to_string()));
+        (!is_lost).then(|| response(code, full_body.boxed_unsync()))
     }
 
+    /// Executes a call other than a watch. Returns the response body, or the status code of the
+    /// error.
     fn done(
         &mut self,
         method: &Method,
@@ -318,48 +344,53 @@ impl FakeCluster {
         let Some(name) = name else {
             return Ok(self.list(selection));
         };
-        let there = self.objects.get(&selection.key(&name)).cloned();
+
+        let existing = self.objects.get(&selection.key(&name)).cloned();
         if *method == Method::GET {
-            return there.ok_or(404);
+            return existing.ok_or(404);
         }
+
         for field in ["resourceVersion", "uid"] {
-            let conditions = body.get("preconditions").unwrap_or(&body["metadata"]);
-            let expected = &conditions[field];
+            let preconditions = body.get("preconditions").unwrap_or(&body["metadata"]);
+            let expected = &preconditions[field];
             let differs =
-                |there: &Value| !expected.is_null() && there["metadata"][field] != *expected;
-            if there.as_ref().is_some_and(differs) {
+                |existing: &Value| !expected.is_null() && existing["metadata"][field] != *expected;
+            if existing.as_ref().is_some_and(differs) {
                 return Err(409);
             }
         }
-        match (method, there) {
+
+        match (method, existing) {
             (&Method::POST, Some(_)) => Err(409),
             (&Method::POST, None) | (&Method::PUT, Some(_)) => {
                 Ok(self.store(selection, &name, body))
             }
-            (&Method::PATCH, Some(mut there)) => {
+            (&Method::PATCH, Some(mut existing)) => {
                 if selection.is_status {
-                    there["status"] = body["status"].clone();
+                    existing["status"] = body["status"].clone();
                 } else {
-                    merge(&mut there, &body, is_strategic);
+                    merge(&mut existing, &body, is_strategic);
                 }
-                Ok(self.store(selection, &name, there))
+                Ok(self.store(selection, &name, existing))
             }
-            (&Method::DELETE, Some(there)) => {
+            (&Method::DELETE, Some(existing)) => {
                 let key = selection.key(&name);
                 self.objects.remove(&key);
-                self.notify_watches("DELETED", &key, &there);
-                Ok(there)
+                self.notify_watches("DELETED", &key, &existing);
+                Ok(existing)
             }
             _ => Err(404),
         }
     }
 
     fn list(&self, selection: &Selection) -> Value {
-        let items = self.objects.iter();
-        let items: Vec<_> = items
+        let items: Vec<_> = self
+            .objects
+            .iter()
             .filter(|(key, object)| selection.selects(key, object))
             .map(|(_, object)| object)
             .collect();
+
         let version = self.version.to_string();
         json!({"apiVersion": "v1", "kind": "List", "metadata": {"resourceVersion": version}, "items": items})
     }
@@ -367,47 +398,55 @@ impl FakeCluster {
     fn store(&mut self, selection: &Selection, name: &str, mut object: Value) -> Value {
         let key = selection.key(name);
         self.version += 1;
+
         let metadata = &mut object["metadata"];
         metadata["name"] = json!(name);
         metadata["resourceVersion"] = json!(self.version.to_string());
         if let Some(namespace) = &selection.namespace {
             metadata["namespace"] = json!(namespace);
         }
+
         let kind = match self.objects.insert(key.clone(), object.clone()) {
             Some(_) => "MODIFIED",
             None => "ADDED",
         };
+
         self.notify_watches(kind, &key, &object);
         object
     }
 
     fn watch(&mut self, selection: Selection, uri: &Uri) -> ApiResponse {
         let (watch, events) = mpsc::unbounded();
-        // Changes between the list and the start of the watch.
+
+        // Replay the changes that happened between the client's list and the start of this watch.
         let query = uri.query().unwrap_or_default();
-        let from = query
+        let from_version = query
             .split('&')
             .find_map(|pair| pair.strip_prefix("resourceVersion="));
-        let from: u64 = from.and_then(|from| from.parse().ok()).unwrap_or_default();
+        let from_version: u64 = from_version
+            .and_then(|from_version| from_version.parse().ok())
+            .unwrap_or_default();
         for (key, object) in &self.objects {
             let version = object["metadata"]["resourceVersion"].as_str();
-            let is_newer = version.and_then(|text| text.parse().ok()) > Some(from);
+            let is_newer = version.and_then(|text| text.parse().ok()) > Some(from_version);
             if is_newer && selection.selects(key, object) {
                 match &mut self.held_back {
-                    Some(held_back) => held_back.push(("ADDED", key.clone(), object.clone())),
+                    Some(buffered) => buffered.push(("ADDED", key.clone(), object.clone())),
                     None => drop(watch.unbounded_send(Ok(event("ADDED", object)))),
                 }
             }
         }
+
         self.watches.push((selection, watch));
         response(200, StreamBody::new(events).boxed_unsync())
     }
 
     fn notify_watches(&mut self, kind: &'static str, key: &str, object: &Value) {
-        if let Some(held_back) = &mut self.held_back {
-            held_back.push((kind, key.to_owned(), object.clone()));
+        if let Some(buffered) = &mut self.held_back {
+            buffered.push((kind, key.to_owned(), object.clone()));
             return;
         }
+
         self.watches.retain(|(selection, watch)| {
             !selection.selects(key, object) || watch.unbounded_send(Ok(event(kind, object))).is_ok()
         });
@@ -435,34 +474,42 @@ fn response(code: u16, body: UnsyncBoxBody<Bytes, Infallible>) -> ApiResponse {
     response.body(body).unwrap()
 }
 
-/// Merges a patch. A strategic one merges lists by the names of their items.
-fn merge(there: &mut Value, patch: &Value, is_strategic: bool) {
-    match (there, patch) {
-        (Value::Object(there), Value::Object(patch)) => {
+/// Merges `patch` into `target`. A strategic merge patch merges lists by the `name` of their items.
+fn merge(target: &mut Value, patch: &Value, is_strategic: bool) {
+    match (target, patch) {
+        (Value::Object(target), Value::Object(patch)) => {
             for (key, value) in patch {
                 if value.is_null() {
-                    there.remove(key);
+                    target.remove(key);
                 } else {
-                    merge(there.entry(key).or_insert(Value::Null), value, is_strategic);
+                    merge(
+                        target.entry(key).or_insert(Value::Null),
+                        value,
+                        is_strategic,
+                    );
                 }
             }
         }
-        (Value::Array(there), Value::Array(patch)) if is_strategic => {
+        (Value::Array(target), Value::Array(patch)) if is_strategic => {
             for item in patch {
-                match there.iter_mut().find(|other| other["name"] == item["name"]) {
+                match target
+                    .iter_mut()
+                    .find(|other| other["name"] == item["name"])
+                {
                     Some(found) => merge(found, item, is_strategic),
-                    None => there.push(item.clone()),
+                    None => target.push(item.clone()),
                 }
             }
         }
-        (there, patch) => *there = patch.clone(),
+        (target, patch) => *target = patch.clone(),
     }
 }
 
-/// Advances a manual clock together with tokio's paused one, for ever, so that timers of both fire at the right time.
-pub(crate) async fn in_step(hand: &ManualClockHandle, step: Duration) {
+/// Advances a manual clock in step with tokio's paused clock, so that timers on both clocks fire at
+/// the right time. Never returns.
+pub(crate) async fn in_step(clock_handle: &ManualClockHandle, step: Duration) {
     loop {
         tokio::time::sleep(step).await;
-        hand.advance(step);
+        clock_handle.advance(step);
     }
 }

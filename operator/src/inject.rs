@@ -1,21 +1,25 @@
-//! The webhook that adds the sidecar to pods.
+//! The admission webhook that injects the sidecar into pods.
 //!
 //! # Invariants
 //! - The pod is read as raw JSON and never serialized again, so that unknown fields are preserved.
-//! - A patch only adds. The user's settings are neither changed nor removed, and an environment variable that the user
-//!   has set takes precedence. Lists of ports and hosts that a mesh or an HTTP proxy has to exclude are extended, never
-//!   shortened.
-//! - A second review of an injected pod adds only what containers that were added later lack, and moves the sidecar
-//!   behind a mesh's proxy that was added later. A third review changes nothing.
-//! - A refusal lists all faults of the pod at once, each with its remedy.
-//! - The decision depends only on the request and the policies. Nothing is stored or written, so a dry run has the same
-//!   result.
+//! - A patch only adds. The user's settings are neither changed nor removed, and an environment
+//!   variable that the user has set takes precedence. The lists of ports and hosts that bypass a
+//!   service mesh or an HTTP proxy are extended, but never shortened.
+//! - Other webhooks may add containers after the first review. A second review only gives those
+//!   containers their variables and mounts, and moves the sidecar after a newly added mesh proxy. A
+//!   third review changes nothing.
+//! - A refusal lists all of the pod's problems at once, each with its remedy.
+//! - The decision depends only on the request and the policies. Nothing is stored or written, so a
+//!   dry run has the same result.
 //!
 //! # Flow
-//! [`Webhook::serve`] accepts connections, `review` parses an `AdmissionReview`, and `mutate` decides. It uses these
-//! modules: `annotations` reads the user's settings, `conflicts` finds settings that a sidecar cannot be combined with,
-//! `container`, `volumes` and `cli` build the additions, `mesh` and `no_proxy` exclude the sidecar's traffic from the
-//! pod's other proxies.
+//! [`WebhookServer::serve`] accepts connections, `review` parses an `AdmissionReview`, and `mutate`
+//! computes the patch with the help of these modules:
+//!
+//! - `annotations` parses the user's settings.
+//! - `conflicts` finds pod settings that are incompatible with the sidecar.
+//! - `container`, `resources`, `volumes` and `cli` build the parts that are added.
+//! - `mesh` and `no_proxy` keep the sidecar's traffic away from the pod's other proxies.
 
 use std::sync::Arc;
 
@@ -46,16 +50,17 @@ pub use refusal::Refusal;
 pub use review::{ReviewError, review};
 pub use server::{MAX_BODY_BYTES, MAX_CONNECTIONS, Webhook, server_config};
 
-/// Path of the webhook.
+/// The URL path at which the webhook accepts reviews.
 pub const PATH: &str = "/inject";
 
-/// The objects that a review depends on, beside the pod.
+/// Provides the cluster objects that a review needs in addition to the pod.
 pub trait Policies: Send + Sync {
-    /// The policy with this name, if it is valid and known without a request.
+    /// Returns the policy with this name, if it is cached and valid.
     fn get(&self, namespace: &str, name: &str) -> Option<Arc<LockPolicy>>;
 
-    /// The same, but it may take a second or two to request an unknown policy. Users apply a policy and its pods
-    /// together, so a watch may deliver the policy after the pod's review.
+    /// Like [`Self::get`], but may spend a second or two fetching a policy that is not cached.
+    /// Users apply a policy and its pods together, so the watch may deliver the policy only after
+    /// the pod's review.
     fn find<'a>(
         &'a self,
         namespace: &'a str,
@@ -64,7 +69,8 @@ pub trait Policies: Send + Sync {
         Box::pin(std::future::ready(self.get(namespace, name)))
     }
 
-    /// The annotations of a namespace, some of which its pods inherit; none if they cannot be read in a second or two.
+    /// Returns the annotations of a namespace, some of which its pods inherit, or `None` if they
+    /// cannot be read within a second or two.
     fn annotations<'a>(&'a self, _namespace: &'a str) -> BoxFuture<'a, Option<Annotations>> {
         Box::pin(std::future::ready(None))
     }
@@ -83,7 +89,7 @@ pub enum PullPolicy {
 }
 
 impl PullPolicy {
-    /// The value as in a container.
+    /// Returns the value for a container's `imagePullPolicy`.
     pub const fn as_str(self) -> &'static str {
         match self {
             Self::Always => "Always",
@@ -93,7 +99,7 @@ impl PullPolicy {
     }
 }
 
-/// The text is not a pull policy.
+/// The error returned when a string is not the name of a [`PullPolicy`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("not a pull policy: use Always, IfNotPresent or Never")]
 pub struct UnknownPullPolicy;
@@ -109,20 +115,22 @@ impl std::str::FromStr for PullPolicy {
     }
 }
 
-/// Settings for pods that do not have their own.
+/// The operator-wide sidecar settings, which apply unless a pod overrides them.
 #[derive(Clone, PartialEq, Debug)]
 pub struct Defaults {
-    /// Resources of the sidecar.
+    /// The sidecar's resources, if neither the pod nor its policies set any.
     pub resources: Resources,
-    /// Further environment variables of the sidecar.
+    /// Extra environment variables. They replace those of the same name that the webhook sets.
     pub env: Vec<EnvVar>,
-    /// Names of Secrets with credentials for the sidecar's image.
+    /// The names of the Secrets that hold credentials for pulling the sidecar's image.
     pub pull_secrets: Vec<String>,
-    /// User and group of the sidecar. With `None` the platform chooses them: OpenShift refuses a pod that sets its own.
+    /// The sidecar's user and group id. `None` lets the platform choose them, which is necessary on
+    /// OpenShift because it refuses pods that set their own.
     pub user: Option<u32>,
-    /// Whether service meshes exclude connections to the backends.
+    /// Whether connections to the backends bypass service meshes.
     pub bypass_mesh: bool,
-    /// Ports that the cluster's meshes exclude by default, by the annotation that replaces them.
+    /// The ports that the cluster's meshes exclude by default, keyed by the name of the annotation
+    /// that would override them.
     pub mesh_ports: Annotations,
 }
 
@@ -142,21 +150,21 @@ impl Default for Defaults {
 /// Configuration of the webhook.
 #[derive(Clone)]
 pub struct Config {
-    /// Default image of the sidecar.
+    /// The sidecar's image, unless the pod's annotation sets another.
     pub image: String,
-    /// When the image is pulled; also applies to an image that the pod sets.
+    /// When the image is pulled. This also applies to an image that the pod sets.
     pub pull_policy: PullPolicy,
-    /// The version in the annotation of injected pods.
+    /// The version that is written to the `pawl.dev/injected` annotation of injected pods.
     pub version: String,
-    /// Source of the policies.
+    /// Where the policies that a pod names are looked up.
     pub policies: Arc<dyn Policies>,
-    /// Settings for pods that do not have their own.
+    /// The sidecar settings that apply unless a pod overrides them.
     pub defaults: Defaults,
 }
 
 impl std::fmt::Debug for Config {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Config")
+        f.debug_struct("WebhookConfig")
             .field("image", &self.image)
             .field("version", &self.version)
             .finish_non_exhaustive()

@@ -1,11 +1,16 @@
-//! Leader election: the replica that holds one Lease object writes ConfigMaps and status.
+//! Leader election. The replica that holds a particular Kubernetes Lease is the leader, and only
+//! the leader writes ConfigMaps and statuses.
 //!
-//! The Lease has the format of client-go's leader election, so `kubectl get lease` shows the leader. Replicas read it and
-//! write it by a compare-and-swap. A follower ignores the times in the object, because other machines' clocks may be
-//! wrong: the holder has expired when the follower has seen the object unchanged for [`LEASE_DURATION`] on its own clock.
-//! The leader counts from before it sent its last renewal, so it stops earlier.
+//! The Lease has the same format as in client-go's leader election, so `kubectl get lease` shows
+//! the leader. Replicas update it with compare-and-swap.
 //!
-//! An election cannot stop a write that is already on its way. [`crate::policy::apply`] makes such writes harmless.
+//! A follower ignores the timestamps in the Lease, because the clocks of other machines may be
+//! wrong. Instead, it considers the Lease expired once it has seen it unchanged for
+//! [`LEASE_DURATION`] on its own clock. The leader counts from just before it sent its last
+//! renewal, so it steps down before any follower takes over.
+//!
+//! An election cannot stop a write that is already in flight. [`crate::policy::apply`] makes such
+//! writes harmless.
 
 use std::{future::poll_fn, pin::pin, task::Poll, time::Duration};
 
@@ -22,90 +27,102 @@ use rand::RngExt as _;
 
 use crate::api::{CallError, call, post_params};
 
-/// How long followers wait without a renewal before they take over.
+/// How long a follower waits without seeing a renewal before it takes over.
 pub const LEASE_DURATION: Duration = Duration::from_secs(15);
-/// How long the holder relies on a renewal: 1% less than the lease duration, because clocks run at different speeds.
+/// How long the leader relies on a renewal. This is 1% less than [`LEASE_DURATION`], to allow for
+/// clock drift.
 const RENEW_DEADLINE: Duration = Duration::from_millis(14_850);
-/// Time between two renewals. One of them can time out and be retried before the deadline.
+/// The interval between renewals. It leaves time for a call to time out and be retried before the
+/// deadline.
 const RENEW_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Since when the spec of the Lease has been unchanged.
+/// Tracks how long the Lease's spec has been unchanged.
 type Observed = Observations<(), LeaseSpec>;
 
 /// One replica's participation in the election.
 #[derive(Debug)]
 pub struct Election {
-    /// The Leases of the operator's namespace.
+    /// The Lease API of the operator's namespace.
     pub leases: Api<Lease>,
-    /// Name of the Lease.
+    /// The name of the Lease that the replicas compete for.
     pub name: String,
-    /// The [`identity`] of this process.
+    /// The holder identity of this process, from [`generate_identity`].
     pub identity: String,
-    /// The clock that leadership is counted on.
+    /// The clock on which renewals and expiry are measured.
     pub clock: Clock,
-    /// Set to 1 while this replica leads.
+    /// Set to 1 while this replica is the leader, and to 0 when it steps down.
     pub gauge: IntGauge,
 }
 
-/// The name of a replica with a random suffix, because a restarted process must not pass for the one before.
+/// Returns the replica's name with a random suffix, so that a restarted process is not mistaken for
+/// its predecessor.
 pub fn identity(replica: &str) -> String {
     format!("{replica}_{:08x}", rand::rng().random::<u32>())
 }
 
 impl Election {
-    /// Takes part in the election until the drain. `work` is started each time this replica becomes the leader, and
-    /// dropped when it loses the leadership; it should not end by itself. On drain the work is dropped before the
-    /// Lease is released, so that the next leader can begin at once.
+    /// Takes part in the election until the drain begins.
+    ///
+    /// `work` is called each time this replica becomes the leader, and its future is dropped when
+    /// leadership is lost. That future is not expected to complete. On drain, the future is dropped
+    /// first and the Lease is then released, so that the next leader can start immediately.
     pub async fn run<W: Future<Output = ()>>(self, drain: DrainSignal, work: impl Fn() -> W) {
         loop {
-            let sent = tokio::select! {
+            let sent_at = tokio::select! {
                 biased;
                 () = drain.draining() => return,
-                sent = self.acquire() => sent,
+                sent_at = self.acquire() => sent_at,
             };
+
             self.gauge.set(1);
             tracing::info!(identity = self.identity, "became the leader");
-            let lost = tokio::select! {
+            let loss_reason = tokio::select! {
                 biased;
                 () = drain.draining() => None,
-                reason = self.renew_until_lost(sent) => Some(reason),
+                reason = self.renew_until_lost(sent_at) => Some(reason),
                 () = work() => None,
             };
+
             self.gauge.set(0);
-            if let Some(reason) = lost {
+            if let Some(reason) = loss_reason {
                 tracing::warn!("lost leadership: {reason}");
             } else if let Err(error) = self.release().await {
-                tracing::info!(%error, "the Lease could not be released, and expires by itself");
+                tracing::info!(%error, "failed to release the Lease, leaving it to expire");
             }
         }
     }
 
-    /// Waits until this replica holds the Lease, and returns when the write was sent. Cancel safe.
+    /// Waits until this replica holds the Lease, and returns the instant just before the successful
+    /// write was sent. Cancel safe.
     async fn acquire(&self) -> Instant {
         let mut observed = Observed::default();
         loop {
             match self.hold(&mut observed).await {
-                Some(sent) => return sent,
+                Some(sent_at) => return sent_at,
                 None => pause().await,
             }
         }
     }
 
-    /// Renews the Lease, and returns why that has ended.
-    async fn renew_until_lost(&self, mut sent: Instant) -> &'static str {
+    /// Keeps renewing the Lease until leadership is lost, and returns the reason. `sent_at` is the
+    /// instant just before the last successful write was sent.
+    async fn renew_until_lost(&self, mut sent_at: Instant) -> &'static str {
         loop {
-            let deadline = sent.saturating_add(RENEW_DEADLINE);
+            let deadline = sent_at.saturating_add(RENEW_DEADLINE);
             let mut timer = pin!(self.clock.sleep_until(deadline));
-            // The timer is late after the machine was suspended, so the clock is also read each time the work is woken.
-            let expiry = poll_fn(|task| match self.clock.now() {
+            // The timer fires late if the machine was suspended, so also check the clock whenever
+            // this task is polled, which happens before the leader's work is polled.
+            let expiry = poll_fn(|cx| match self.clock.now() {
                 now if now >= deadline => Poll::Ready(()),
-                _ => timer.as_mut().poll(task),
+                _ => timer.as_mut().poll(cx),
             });
+
             let renewal = async {
-                let due = sent.saturating_add(RENEW_INTERVAL);
+                let due = sent_at.saturating_add(RENEW_INTERVAL);
                 self.clock.sleep_until(due).await;
                 self.hold(&mut Observed::default()).await
             };
+
             let renewed = tokio::select! {
                 biased;
                 () = expiry => return "the Lease could not be renewed in time",
@@ -114,55 +131,64 @@ impl Election {
             let Some(renewed) = renewed else {
                 return "another replica holds the Lease";
             };
-            sent = renewed;
+            sent_at = renewed;
         }
     }
 
-    /// Acquires or renews the Lease, and returns when the write was sent; none if another replica holds it. Retries
-    /// after errors.
+    /// Acquires or renews the Lease, retrying after errors. Returns the instant just before the
+    /// write was sent, or `None` if another replica holds the Lease.
     async fn hold(&self, observed: &mut Observed) -> Option<Instant> {
         loop {
             match self.try_hold(observed).await {
-                Ok(sent) => return sent,
+                Ok(sent_at) => return sent_at,
                 Err(error) if error.is_conflict() => {}
                 Err(error) => {
-                    tracing::warn!(%error, lease = self.name, "the Lease could not be read or written, will retry");
+                    tracing::warn!(%error, lease = self.name, "failed to read or write the Lease, will retry");
                 }
             }
             pause().await;
         }
     }
 
+    /// Makes a single attempt to acquire or renew the Lease. See [`Self::acquire_or_renew`].
     async fn try_hold(&self, observed: &mut Observed) -> Result<Option<Instant>, CallError> {
         let stored = call(self.leases.get_opt(&self.name)).await?;
-        let (now, wall) = (self.clock.now(), self.clock.wall().unix_millis());
-        let stamp = Timestamp::from_millisecond(wall).ok().map(MicroTime);
+        let now = self.clock.now();
+        let wall_millis = self.clock.wall().unix_millis();
+        let timestamp = Timestamp::from_millisecond(wall_millis).ok().map(MicroTime);
+
         let mut lease = stored.unwrap_or_default();
         let spec = lease.spec.get_or_insert_default();
         let holder = spec.holder_identity.as_deref().unwrap_or_default();
         if holder != self.identity {
             observed.observe([((), spec.clone())], now);
-            let unchanged = now.saturating_since(observed.since(&()).unwrap_or(now));
-            if !holder.is_empty() && unchanged < LEASE_DURATION {
+            let unchanged_for = now.saturating_since(observed.since(&()).unwrap_or(now));
+            if !holder.is_empty() && unchanged_for < LEASE_DURATION {
                 return Ok(None);
             }
+
+            // The Lease is free or has expired, so take it over.
             spec.holder_identity = Some(self.identity.clone());
-            spec.acquire_time.clone_from(&stamp);
+            spec.acquire_time.clone_from(&timestamp);
             let transitions = spec.lease_transitions.map(|count| count.saturating_add(1));
             spec.lease_transitions = transitions.or(Some(0));
         }
+
         spec.lease_duration_seconds = LEASE_DURATION.as_secs().try_into().ok();
-        spec.renew_time = stamp;
+        spec.renew_time = timestamp;
+
+        // Only a Lease that was read from the API server has a name.
         if lease.metadata.name.is_some() {
             call(self.leases.replace(&self.name, &post_params(), &lease)).await?;
         } else {
             lease.metadata.name = Some(self.name.clone());
             call(self.leases.create(&post_params(), &lease)).await?;
         }
+
         Ok(Some(now))
     }
 
-    /// Empties the holder of the Lease, if it is this replica.
+    /// Clears the holder of the Lease if this replica still holds it.
     async fn release(&self) -> Result<(), CallError> {
         let mut lease = call(self.leases.get(&self.name)).await?;
         let holder = &mut lease.spec.get_or_insert_default().holder_identity;
@@ -171,11 +197,12 @@ impl Election {
             call(self.leases.replace(&self.name, &post_params(), &lease)).await?;
             tracing::info!(lease = self.name, "released the Lease");
         }
+
         Ok(())
     }
 }
 
-/// The pause between two attempts: 1 to 2 s, so that replicas do not retry in step.
+/// Sleeps for a random time of 1 to 2 s, so that replicas do not retry in lockstep.
 async fn pause() {
     let millis = rand::rng().random_range(1_000..=2_000);
     tokio::time::sleep(Duration::from_millis(millis)).await;

@@ -1,10 +1,10 @@
-//! Pawl's operator: it injects the sidecar into pods, delivers LockPolicies to the sidecars, and writes the policies'
-//! status.
+//! Pawl's Kubernetes operator. It injects the sidecar into pods, delivers LockPolicies to the
+//! sidecars, and writes each policy's status.
 //!
 //! # Invariants
-//! - Locks work without the operator: sidecars keep serving the policies that they have.
-//! - It never reads Secrets.
-//! - All replicas serve the webhook; only the leader writes ConfigMaps and status.
+//! - Locks work without the operator: sidecars keep serving the policies that they already have.
+//! - The operator never reads Secrets.
+//! - Every replica serves the webhook, but only the leader writes ConfigMaps and statuses.
 
 mod api;
 pub mod certs;

@@ -1,4 +1,4 @@
-//! `pawl-operator`: see `pawl-operator --help`.
+//! The entry point of `pawl-operator`. Run `pawl-operator --help` for usage.
 
 use std::process::ExitCode;
 
@@ -10,8 +10,8 @@ use pawl_operator::{
 };
 
 fn main() -> ExitCode {
-    let mut runtime = tokio::runtime::Builder::new_current_thread();
-    match runtime.enable_all().build() {
+    let mut builder = tokio::runtime::Builder::new_current_thread();
+    match builder.enable_all().build() {
         Ok(runtime) => runtime.block_on(start()),
         Err(error) => {
             eprintln!("{PROGRAM}: the event loop cannot be created: {error}");
@@ -22,13 +22,15 @@ fn main() -> ExitCode {
 
 async fn start() -> ExitCode {
     let mut args = std::env::args_os().skip(1).peekable();
-    if args.peek().is_some_and(|word| word == "check-webhook") {
+    if args.peek().is_some_and(|arg| arg == "check-webhook") {
         return check::main(args).await;
     }
+
     let config = match Config::from_args(std::env::args_os()) {
         Ok(config) => config,
         Err(code) => return code,
     };
+
     let options = telemetry::Options {
         service: PROGRAM,
         version: env!("CARGO_PKG_VERSION"),

@@ -1,23 +1,31 @@
-//! Delivers LockPolicies to the sidecars of pods, and writes their status.
+//! Delivers LockPolicies to the sidecars, and writes each policy's status.
 //!
-//! # Flow of one policy
-//! `controller` reconciles a policy when it, its ConfigMap or one of its pods changes. [`dereference`] collects these
-//! from the watch caches. [`validate`] decides whether the policy is valid, and [`handover`] whether sidecars may have it
-//! yet. `deliver` plans the ConfigMaps ([`render`], [`record`]), and [`status`] builds the status. These steps are pure
-//! functions; [`apply`] writes what has changed.
+//! # Reconciling a policy
+//! `controller` reconciles a policy whenever the policy, its ConfigMap or one of its pods changes:
 //!
-//! # Flow of one pod
-//! [`sync`] asks the pod's sidecar which policies it has read ([`report`]). While the sidecar is behind, it touches
-//! an annotation of the pod, so that the kubelet refreshes the mount at once instead of within a minute.
+//! 1. [`dereference`] collects these objects from the watch caches.
+//! 2. [`validate`] checks the policy, and [`handover`] decides whether sidecars may receive it yet.
+//! 3. `deliver` plans the ConfigMaps (see [`render`] and [`record`]), and [`status`] builds the
+//!    status.
+//! 4. [`apply`] writes whatever has changed.
+//!
+//! The decisions in steps 2 and 3 are pure functions.
+//!
+//! # Syncing a pod
+//! [`sync`] polls the pod's sidecar to learn which policies it has read (see [`report`]). While the
+//! sidecar is behind, the operator updates an annotation on the pod. This makes the kubelet refresh
+//! the mounted ConfigMaps immediately, which could otherwise take a minute.
 //!
 //! # Invariants
-//! - Only the leader writes, and a write of a former leader that arrives late undoes nothing ([`apply`]).
-//! - Objects are written only when they have to change, so an idle operator causes no writes.
-//! - An invalid policy does not affect others: policies are watched as raw JSON, and each is reconciled on its own.
+//! - Only the leader writes, and a delayed write from a former leader cannot undo a newer one (see
+//!   [`apply`]).
+//! - An object is written only when it has to change, so an idle operator makes no writes.
+//! - An invalid policy does not affect other policies, because policies are watched as raw JSON and
+//!   reconciled independently.
 //! - Secrets are never read.
-//! - No finalizers: the ConfigMap of a policy has the policy as its owner and is garbage-collected with it. Only the
-//!   [`record`] of a policy for `Correctness` has no owner, because it must outlive the policy until its last lease
-//!   has expired.
+//! - There are no finalizers. A policy owns its ConfigMap, so the two are garbage-collected
+//!   together. Only the [`record`] of a `Correctness` policy has no owner, because it must outlive
+//!   the policy until the last lease has expired.
 
 pub mod apply;
 mod context;

@@ -1,4 +1,4 @@
-//! Wires the operator's parts together, runs them, and shuts them down in order.
+//! Wires the operator's components together, runs them, and shuts them down in order.
 
 use std::{io, net::SocketAddr, sync::Arc, time::Duration};
 
@@ -26,47 +26,48 @@ use crate::{
     watch::watch,
 };
 
-/// Time that the servers get to finish after linger and drain timeout have passed.
+/// Extra time for the servers to finish after the linger period and the drain timeout have elapsed.
 const GRACE: Duration = Duration::from_secs(2);
 
-/// Why the operator did not start, or did not end cleanly.
+/// The reason why the operator failed to start or did not exit cleanly.
 #[derive(Debug, thiserror::Error)]
 pub enum RunError {
-    /// The client of the API server cannot be created.
+    /// The Kubernetes client could not be created.
     #[error("the API server cannot be reached: {0}")]
     Client(#[source] kube::Error),
-    /// Neither a service account nor a kubeconfig says where the API server is.
+    /// Neither a service account nor a kubeconfig provides the address of the API server.
     #[error(
         "the API server is not configured: {0}; run in a pod with a service account, or set KUBECONFIG"
     )]
     Access(#[source] kube::config::InferConfigError),
-    /// An address cannot be bound.
+    /// A listener could not be bound.
     #[error("{address} cannot be bound: {source}")]
     Bind {
-        /// The address.
+        /// The configured listen address.
         address: SocketAddr,
-        /// The cause.
+        /// The error from the operating system.
         source: io::Error,
     },
-    /// Signal handlers cannot be installed.
+    /// The signal handlers could not be installed.
     #[error("signals cannot be caught: {0}")]
     Signals(#[source] io::Error),
-    /// Metrics cannot be registered: a bug.
+    /// A metric could not be registered, which indicates a bug.
     #[error("metrics cannot be registered: {0}")]
     Metrics(#[from] prometheus::Error),
-    /// A task failed, or did not end in time.
+    /// A task failed or did not finish in time.
     #[error("{0}")]
     Task(#[from] Failure),
 }
 
 /// Runs the operator until it has drained.
 ///
-/// It is ready once the policies are listed and the webhook serves a certificate that API servers trust. On drain it
-/// releases the leader's Lease at once, accepts new reviews until the linger time has passed, and answers probes until
-/// the last review is done.
+/// The operator becomes ready once it has listed the policies and the webhook serves a certificate
+/// that API servers trust. When the drain begins, the operator releases the leader election Lease
+/// immediately. It accepts new admission reviews until the linger period has elapsed, and responds
+/// to probes until the last review has finished.
 ///
 /// # Errors
-/// [`RunError`].
+/// Returns a [`RunError`] if startup fails, or if a task fails or does not finish in time.
 pub async fn run(config: Config) -> Result<(), RunError> {
     let signals = Signals::install().map_err(RunError::Signals)?;
     let client = client().await?;
@@ -78,10 +79,14 @@ pub async fn run(config: Config) -> Result<(), RunError> {
         revision: option_env!("PAWL_REVISION").unwrap_or("unknown"),
     })?;
     let metrics = Metrics::register(&registry)?;
-    // `reviewed` starts after the last review is done, because reviews need policies and certificates until then.
-    let (drain, reviewed) = (Drain::new(), Drain::new());
+
+    // Admission reviews need policies and certificates, so those tasks outlive `drain`. They stop
+    // on `reviews_done`, which starts once the last review has finished.
+    let drain = Drain::new();
+    let reviews_done = Drain::new();
     let mut tasks = Tasks::new();
-    let policies = watch_policies(&config, &client, &readiness, &reviewed, &mut tasks);
+    let policies = watch_policies(&config, &client, &readiness, &reviews_done, &mut tasks);
+
     let source = certificates(&config, client.clone());
     let certs = Certs::new(source, clock.clone(), &readiness, &registry)?;
     let tls = inject::server_config(certs.resolver());
@@ -94,6 +99,7 @@ pub async fn run(config: Config) -> Result<(), RunError> {
     };
     let webhook = Webhook::new(injection, &registry)?;
     let listener = bind(config.webhook_listen)?;
+
     let status = status(metrics.leader.clone(), policies);
     let admin = Admin::new(readiness.clone(), registry, status);
     let admin = AdminServer::bind(config.admin, admin);
@@ -104,9 +110,10 @@ pub async fn run(config: Config) -> Result<(), RunError> {
     tracing::info!(address = %admin.local_addr(), "admin server listening");
 
     tasks.onlooker("signals", signals.run(drain.clone()));
-    let certs = until(reviewed.signal().draining(), certs.run());
+    let certs = until(reviews_done.signal().draining(), certs.run());
     tasks.essential("certificates", certs);
-    tasks.essential("admin", admin.run(reviewed.signal().draining()));
+    tasks.essential("admin", admin.run(reviews_done.signal().draining()));
+
     let controller = Controller {
         client,
         instance: config.pod_name.clone(),
@@ -115,50 +122,66 @@ pub async fn run(config: Config) -> Result<(), RunError> {
         readiness: readiness.clone(),
     };
     tasks.essential("leader", lead(config.clone(), controller, drain.signal()));
-    let ending = ending(drain.signal(), readiness, config.linger);
+
+    let stop_accepting = ending(drain.signal(), readiness, config.linger);
     tasks.essential("webhook", async move {
-        webhook.serve(listener, tls, ending).await;
-        reviewed.start();
+        webhook.serve(listener, tls, stop_accepting).await;
+        reviews_done.start();
     });
-    let grace = config.linger + config.drain_timeout + GRACE;
-    tasks.run(&drain, grace).await?;
+
+    let shutdown_timeout = config.linger + config.drain_timeout + GRACE;
+    tasks.run(&drain, shutdown_timeout).await?;
     Ok(())
 }
 
-/// The namespaces to watch, each with a watch of its own; `None` stands for all namespaces.
+/// Returns the namespaces to watch, each of which gets its own watch. `None` means all namespaces.
 fn scopes(config: &Config) -> Vec<Option<&str>> {
     if config.watch_namespaces.is_empty() {
         return vec![None];
     }
-    let namespaces = config.watch_namespaces.iter();
-    namespaces.map(|name| Some(name.as_str())).collect()
+
+    config
+        .watch_namespaces
+        .iter()
+        .map(|name| Some(name.as_str()))
+        .collect()
 }
 
-/// The policies for the webhook, kept up to date until `reviewed`. The operator is ready once all have been listed.
+/// Starts the watches that fill the webhook's policy caches, and returns one cache for each watched
+/// namespace. The watches run until `reviews_done` starts.
 fn watch_policies(
     config: &Config,
     client: &Client,
     readiness: &Readiness,
-    reviewed: &Drain,
+    reviews_done: &Drain,
     tasks: &mut Tasks,
 ) -> Vec<Store<ObservedPolicy>> {
+    // The operator stays unready until every watch has dropped its reference to this latch, which
+    // it does after its initial list.
     let latch = Arc::new(readiness.latch("policies"));
-    let watch = |namespace| {
+
+    let start_watch = |namespace| {
         let trim = |policy: &mut ObservedPolicy| policy.status = Value::Null;
         let (store, mut changes) = watch(scoped(client, namespace), "", trim, readiness);
+
         let mut latch = Some(Arc::clone(&latch));
-        let watching = async move {
+        let poll_changes = async move {
             while changes.next().await.is_some() {
                 drop(latch.take());
             }
         };
-        tasks.essential("policies", until(reviewed.signal().draining(), watching));
+
+        tasks.essential(
+            "policies",
+            until(reviews_done.signal().draining(), poll_changes),
+        );
         store
     };
-    scopes(config).into_iter().map(watch).collect()
+
+    scopes(config).into_iter().map(start_watch).collect()
 }
 
-/// Takes part in the election, and runs the controller while this replica leads.
+/// Takes part in the leader election, and runs the controller while this replica is the leader.
 async fn lead(config: Config, controller: Controller, drain: DrainSignal) {
     let election = Election {
         leases: Api::namespaced(controller.client.clone(), &config.namespace),
@@ -167,6 +190,7 @@ async fn lead(config: Config, controller: Controller, drain: DrainSignal) {
         clock: controller.clock.clone(),
         gauge: controller.metrics.leader.clone(),
     };
+
     let work = || async {
         let scopes = scopes(&config).into_iter();
         join_all(scopes.map(|namespace| controller.lead(namespace))).await;
@@ -174,15 +198,18 @@ async fn lead(config: Config, controller: Controller, drain: DrainSignal) {
     election.run(drain, work).await;
 }
 
-/// Resolves when the webhook stops accepting new reviews. The pod becomes unready at the start of the drain, but API
-/// servers keep sending reviews until they have learned that.
+/// Completes when the webhook should stop accepting new reviews.
+///
+/// The pod becomes unready as soon as the drain begins, but API servers keep sending it reviews
+/// until they have noticed that.
 async fn ending(drain: DrainSignal, readiness: Readiness, linger: Duration) {
     drain.draining().await;
     readiness.drain();
     tokio::time::sleep(linger).await;
 }
 
-/// A client without retries of its own, because only its callers know which requests can be repeated, and when.
+/// Creates a Kubernetes client with automatic retries disabled, because only the caller knows
+/// whether and when a request can be retried.
 async fn client() -> Result<Client, RunError> {
     let mut config = kube::Config::infer().await.map_err(RunError::Access)?;
     config.default_retry = false;
@@ -202,34 +229,35 @@ fn certificates(config: &Config, client: Client) -> certs::Source {
                 ..certs::Timing::default()
             },
         }),
-        CertsFrom::Directory(folder) => certs::Source::Folder(folder.clone()),
+        CertsFrom::Directory(directory) => certs::Source::Folder(directory.clone()),
     }
 }
 
 fn bind(address: SocketAddr) -> Result<TcpListener, RunError> {
-    let bound = listen(address);
-    let bound = bound.and_then(|listener| Ok((listener.local_addr()?, listener)));
-    let (bound_to, listener) = bound.map_err(|source| RunError::Bind { address, source })?;
-    tracing::info!(address = %bound_to, "webhook listening");
+    let (local_address, listener) = listen(address)
+        .and_then(|listener| Ok((listener.local_addr()?, listener)))
+        .map_err(|source| RunError::Bind { address, source })?;
+
+    tracing::info!(address = %local_address, "webhook listening");
     Ok(listener)
 }
 
-/// The document that `/status` serves.
+/// Returns a function that builds the JSON document for `/status`.
 fn status(leader: IntGauge, policies: Vec<Store<ObservedPolicy>>) -> impl Fn() -> Value {
     move || {
-        let known: usize = policies.iter().map(Store::len).sum();
+        let policy_count: usize = policies.iter().map(Store::len).sum();
         json!({
             "version": env!("CARGO_PKG_VERSION"),
             "isLeader": leader.get() == 1,
-            "policies": known,
+            "policies": policy_count,
         })
     }
 }
 
-/// Runs `work`, and drops it when `draining` resolves.
-async fn until(draining: impl Future<Output = ()>, work: impl Future<Output = ()>) {
+/// Runs `work` until it finishes or `stop` completes, whichever happens first.
+async fn until(stop: impl Future<Output = ()>, work: impl Future<Output = ()>) {
     tokio::select! {
-        () = draining => {}
+        () = stop => {}
         () = work => {}
     }
 }

@@ -1,7 +1,8 @@
-//! Watches that fill a cache, and report each change after the cache has it.
+//! Watches that fill a cache and report each change only after the cache reflects it.
 //!
-//! The streams of kube's `Controller` report a listed object before the cache has it, and do not report objects that were
-//! deleted while the watch was interrupted.
+//! The streams of kube's `Controller` are not used, for two reasons: they report a listed object
+//! before it is in the cache, and they miss objects that were deleted while the watch was
+//! interrupted.
 
 use std::{fmt::Debug, sync::Arc, time::Duration};
 
@@ -21,14 +22,19 @@ use pawl_kit::admin::{Concern, Readiness};
 use serde::de::DeserializeOwned;
 use tokio::time::timeout;
 
-/// A watch without an error for this time has recovered, because its backoff pauses for less.
+/// A watch that reports no error for this long has recovered, because its backoff delays are always
+/// shorter.
 const RECOVERED_AFTER: Duration = Duration::from_mins(1);
 
-/// Objects that were created, changed or deleted. The first item is the first list.
+/// A stream of batches of objects that were created, changed or deleted. The first batch is the
+/// initial list.
 pub(crate) type Changes<K> = BoxStream<'static, Vec<Arc<K>>>;
 
-/// Watches the objects that the label `selector` selects, while the changes are polled. `trim` removes what is not needed.
-/// Errors are logged, reported as a concern and retried with backoff.
+/// Watches the objects that match the label `selector`, and returns their cache and a stream of
+/// changes. The cache is updated only while the stream is polled.
+///
+/// `trim` removes unneeded fields from each object before it is cached. Errors are logged, raised
+/// as a concern on `readiness`, and retried with backoff.
 pub(crate) fn watch<K>(
     api: Api<K>,
     selector: &str,
@@ -47,6 +53,7 @@ where
         writer: Writer::default(),
         concern: readiness.concern(format!("watch/{}", K::plural(&()))),
     };
+
     let store = watch.writer.as_reader();
     let changes = stream::unfold(watch, |mut watch| async {
         Some((watch.next().await?, watch))
@@ -54,7 +61,8 @@ where
     (store, changes.boxed())
 }
 
-/// Whether the cache lacks the object, or has a new one of the same name.
+/// Returns whether `object` is no longer in the cache, or was replaced by a new object with the
+/// same name.
 pub(crate) fn is_deleted<K: Resource<DynamicType = ()> + Clone>(
     store: &Store<K>,
     object: &K,
@@ -63,13 +71,17 @@ pub(crate) fn is_deleted<K: Resource<DynamicType = ()> + Clone>(
     stored.is_none_or(|stored| stored.meta().uid != object.meta().uid)
 }
 
+/// A watch, together with the cache that it fills.
 struct Watch<K: Resource<DynamicType = ()> + Clone + 'static> {
     events: BoxStream<'static, watcher::Result<Event<K>>>,
     writer: Writer<K>,
+    /// Raised while the watch is failing.
     concern: Concern,
 }
 
 impl<K: Resource<DynamicType = ()> + Clone> Watch<K> {
+    /// Waits until the cache changes, and returns the affected objects. Returns `None` if the event
+    /// stream has ended.
     async fn next(&mut self) -> Option<Vec<Arc<K>>> {
         loop {
             match timeout(RECOVERED_AFTER, self.events.next()).await {
@@ -81,23 +93,30 @@ impl<K: Resource<DynamicType = ()> + Clone> Watch<K> {
                 }
                 Ok(Some(Err(error))) => {
                     self.concern.raise(error.to_string());
-                    tracing::warn!(%error, "the watch of {} failed, will retry", K::plural(&()));
+                    tracing::warn!(%error, "failed to watch {}, will retry", K::plural(&()));
                 }
                 Ok(None) => return None,
-                // A watch that has resumed may have no event to deliver.
+                // A watch that has recovered may have no events to deliver, so the absence of
+                // errors also clears the concern.
                 Err(_) => self.concern.clear(),
             }
         }
     }
 
-    /// Stores an event, and returns the objects that it has changed in the cache.
+    /// Applies an event to the cache, and returns the objects that it affected. Returns `None`
+    /// while a list is still in progress, because the cache is replaced only when the list is
+    /// complete.
     fn store(&mut self, event: Event<K>) -> Option<Vec<Arc<K>>> {
         let store = self.writer.as_reader();
         let before = matches!(event, Event::InitDone).then(|| store.state());
         self.writer.apply_watcher_event(&event);
+
         if let Event::Apply(object) | Event::Delete(object) = event {
             return Some(vec![Arc::new(object)]);
         }
+
+        // A list has completed. Report the objects that disappeared since the previous one,
+        // followed by all current objects.
         let deleted = before?.into_iter().filter(|old| is_deleted(&store, old));
         Some(deleted.chain(store.state()).collect())
     }

@@ -1,4 +1,4 @@
-//! A CA in memory, and the serving certificate that it signs.
+//! Generates an in-memory CA and the serving certificate that it signs.
 
 use std::{sync::Arc, time::Duration};
 
@@ -14,13 +14,13 @@ use rustls::{
 
 use super::{AUTHORITY, SelfSignedConfig, serving::Pair};
 
-/// Certificates are valid from this long ago, because clocks of API servers may be slow.
+/// Certificates are backdated by this much, because an API server's clock may be behind.
 const SKEW: Duration = Duration::from_hours(1);
 
-/// Why a certificate could not be created.
+/// Why a certificate could not be generated.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum MakeError {
-    /// Creating it failed: the random source, or an invalid name.
+    /// The random source failed, or a name is invalid.
     #[error("the certificate cannot be created: {0}")]
     Certificate(#[from] rcgen::Error),
     /// The TLS library does not accept the key.
@@ -28,17 +28,19 @@ pub(super) enum MakeError {
     Key(#[from] rustls::Error),
 }
 
-/// A CA and the one certificate that it signed. The CA's private key is dropped after that.
+/// A CA and the single certificate that it has signed. The CA's private key is dropped after
+/// signing.
 #[derive(Clone, Debug)]
 pub(super) struct Authority {
     /// The CA's certificate.
     pub(super) certificate: CertificateDer<'static>,
-    /// The serving certificate.
+    /// The serving certificate that the CA has signed.
     pub(super) pair: Pair,
 }
 
 impl Authority {
-    /// Creates both, valid for the lifetime in `config.timing` from now on.
+    /// Generates a CA and a serving certificate, both of which expire one configured lifetime after
+    /// `now`.
     pub(super) fn make(config: &SelfSignedConfig, now: WallTime) -> Result<Self, MakeError> {
         let mut params = CertificateParams::new(Vec::new())?;
         params
@@ -59,9 +61,11 @@ impl Authority {
         between(&mut params, config, now);
         let key = KeyPair::generate()?;
         let certificate = params.signed_by(&key, &issuer)?;
+
         let key = PrivateKeyDer::from(PrivatePkcs8KeyDer::from(key.serialize_der()));
         let chain = vec![certificate.der().clone()];
         let key = CertifiedKey::from_der(chain, key, &tls::provider())?;
+
         Ok(Self {
             certificate: issuer.der().clone(),
             pair: Pair {
@@ -72,7 +76,7 @@ impl Authority {
     }
 }
 
-/// The DNS names by which an API server may call the Service.
+/// Returns the DNS names under which an API server may call the Service.
 fn names(config: &SelfSignedConfig) -> Vec<String> {
     let SelfSignedConfig {
         service, namespace, ..
@@ -85,12 +89,13 @@ fn names(config: &SelfSignedConfig) -> Vec<String> {
     ]
 }
 
-/// Sets the validity; returns the expiry in seconds since 1970.
+/// Sets the validity period in `params`, and returns the expiry as a Unix timestamp in seconds.
 fn between(params: &mut CertificateParams, config: &SelfSignedConfig, now: WallTime) -> i64 {
     let since = now.minus(SKEW).unix_seconds();
     let until = now.plus(config.timing.lifetime).unix_seconds();
-    // rcgen takes dates of the `time` crate, which is not a dependency here; adding to 1970-01-01 avoids naming the
-    // type.
+
+    // rcgen takes dates of the `time` crate, which is not a direct dependency. Adding a duration to
+    // 1970-01-01 produces such a date without naming its type.
     let date = |seconds: i64| {
         let seconds = Duration::from_secs(u64::try_from(seconds).unwrap_or_default());
         rcgen::date_time_ymd(1970, 1, 1) + seconds

@@ -1,4 +1,5 @@
-//! The content of a `caBundle`: the CAs of all replicas, and the certificates that others put there.
+//! Computes the content of a `caBundle`: the CAs of all replicas, plus any *foreign* certificates
+//! that third parties have put there.
 
 use std::collections::BTreeSet;
 
@@ -7,31 +8,33 @@ use x509_parser::prelude::{FromDer as _, X509Certificate};
 
 use super::AUTHORITY;
 
-/// Most certificates in a bundle, because each costs the API server a little at every call. If there are more, those
-/// CAs of other replicas that expire first are removed.
+/// The maximum number of certificates in a bundle. Each one adds a little work to every webhook
+/// call of the API server. If there are too many, the other replicas' CAs that expire first are
+/// removed.
 const MAX_CERTIFICATES: usize = 64;
-/// Most certificates of others in a bundle, so that there is always room for the replicas.
+/// The maximum number of foreign certificates in a bundle, which leaves room for the replicas' CAs.
 const MAX_FOREIGN: usize = MAX_CERTIFICATES / 2;
 
-/// Input of [`merge`] beside the bundle.
+/// What [`merge`] needs to know in addition to the existing bundle.
 pub(super) struct MergeInput<'a> {
-    /// This replica's CAs: the current one, and in a rotation the next.
+    /// This replica's CAs: the current one and, during a rotation, the next one.
     pub(super) own: &'a [CertificateDer<'static>],
     /// The name of this replica's pod.
     pub(super) pod: &'a str,
-    /// The names of the operator's running pods; none if they could not be listed.
+    /// The names of the pods in the operator's namespace, or `None` if they could not be listed.
     pub(super) pods: Option<&'a BTreeSet<String>>,
-    /// The current time, in seconds since 1970.
+    /// The current time, as a Unix timestamp in seconds.
     pub(super) now: i64,
 }
 
-/// The parts of a replica's CA certificate that matter here.
+/// The pod name and the expiry from a replica's CA certificate.
 struct ReplicaAuthority {
     pod: String,
     not_after: i64,
 }
 
-/// Whether a bundle has CAs of other replicas. Only then do the operator's pods have to be listed.
+/// Returns whether a bundle contains CAs of other replicas. Only then do the operator's pods have
+/// to be listed.
 pub(super) fn names_other_replicas(bundle: &[u8], pod: &str) -> bool {
     certificates(bundle)
         .iter()
@@ -39,7 +42,7 @@ pub(super) fn names_other_replicas(bundle: &[u8], pod: &str) -> bool {
         .any(|authority| authority.pod != pod)
 }
 
-/// Whether a bundle has text that is not a certificate.
+/// Returns whether a bundle contains text that is not a certificate.
 pub(super) fn has_garbage(bundle: &[u8]) -> bool {
     let text = String::from_utf8_lossy(bundle);
     let blocks = text.matches("-----BEGIN").count();
@@ -47,12 +50,15 @@ pub(super) fn has_garbage(bundle: &[u8]) -> bool {
     blocks != certificates(bundle).len() || (blocks == 0 && !is_empty)
 }
 
-/// The bundle as it should be. Equal contents give equal text, so that replicas do not overwrite each other's order.
+/// Returns the desired content of the bundle. The output is canonical, so that replicas do not keep
+/// overwriting each other's ordering.
 ///
-/// It keeps the certificates of others, and unexpired CAs of other replicas whose pods exist. A CA with this pod's
-/// name that is not in `own` is removed: it belonged to an earlier process, and its key is lost.
+/// Foreign certificates are kept, and so are the unexpired CAs of other replicas whose pods still
+/// exist. A CA that has this pod's name but is not in `own` is removed, because it belonged to an
+/// earlier process and its key is lost.
 pub(super) fn merge(bundle: &[u8], input: &MergeInput<'_>) -> Vec<u8> {
-    let (mut foreign, mut others) = (Vec::new(), Vec::new());
+    let mut foreign = Vec::new();
+    let mut others = Vec::new();
     for certificate in certificates(bundle) {
         match replica_authority(&certificate) {
             None if !foreign.contains(&certificate) => foreign.push(certificate),
@@ -62,6 +68,8 @@ pub(super) fn merge(bundle: &[u8], input: &MergeInput<'_>) -> Vec<u8> {
             None | Some(_) => {}
         }
     }
+
+    // Sort by expiry, so that the CAs that expire first are dropped if the bundle is full.
     others.sort_by(|(a, one), (b, other)| a.cmp(b).then_with(|| one.as_ref().cmp(other.as_ref())));
     others.dedup();
     let room = MAX_CERTIFICATES.saturating_sub(input.own.len());
@@ -69,32 +77,36 @@ pub(super) fn merge(bundle: &[u8], input: &MergeInput<'_>) -> Vec<u8> {
     let too_many = others
         .len()
         .saturating_sub(room.saturating_sub(foreign.len()));
+
     let mut own_and_others: Vec<_> = others
         .drain(too_many..)
         .map(|(_, certificate)| certificate)
         .chain(input.own.iter().cloned())
         .collect();
-    // Sorted by content, because each replica has to produce the same order.
+    // Sort by content, because every replica has to produce the same order.
     own_and_others.sort_by(|one, other| one.as_ref().cmp(other.as_ref()));
     own_and_others.dedup();
+
     foreign.extend(own_and_others);
     let texts: Vec<_> = foreign.iter().map(|certificate| pem(certificate)).collect();
     texts.concat().into_bytes()
 }
 
-/// Whether a bundle has all of `own`.
+/// Returns whether a bundle contains every certificate in `own`.
 pub(super) fn has(bundle: &[u8], own: &[CertificateDer<'static>]) -> bool {
     let present = certificates(bundle);
     own.iter().all(|certificate| present.contains(certificate))
 }
 
+/// Returns whether a CA is unexpired and belongs to another replica that may still be running.
 fn is_kept(authority: &ReplicaAuthority, input: &MergeInput<'_>) -> bool {
     authority.pod != input.pod
         && authority.not_after > input.now
         && input.pods.is_none_or(|pods| pods.contains(&authority.pod))
 }
 
-/// The certificates of a bundle. Malformed ones are skipped, because API servers do not accept them either.
+/// Parses the certificates of a bundle. Malformed ones are skipped, because API servers do not
+/// accept them either.
 fn certificates(bundle: &[u8]) -> Vec<CertificateDer<'static>> {
     CertificateDer::pem_slice_iter(bundle)
         .filter_map(Result::ok)
@@ -103,10 +115,12 @@ fn certificates(bundle: &[u8]) -> Vec<CertificateDer<'static>> {
         .collect()
 }
 
+/// Parses a replica's CA certificate. Returns `None` for a foreign certificate.
 fn replica_authority(certificate: &CertificateDer<'_>) -> Option<ReplicaAuthority> {
     let (_, parsed) = X509Certificate::from_der(certificate).ok()?;
     let mut names = parsed.subject().iter_common_name();
     let name = names.next()?.as_str().ok()?;
+
     Some(ReplicaAuthority {
         pod: name.strip_prefix(AUTHORITY)?.to_owned(),
         not_after: parsed.validity().not_after.timestamp(),
@@ -116,6 +130,7 @@ fn replica_authority(certificate: &CertificateDer<'_>) -> Option<ReplicaAuthorit
 /// Encodes a certificate as PEM, in lines of 64 characters (RFC 7468).
 fn pem(certificate: &CertificateDer<'_>) -> String {
     use base64::{Engine as _, engine::general_purpose::STANDARD};
+
     let text = STANDARD.encode(certificate);
     let mut pem = String::from("-----BEGIN CERTIFICATE-----\n");
     for line in text.as_bytes().chunks(64) {

@@ -24,7 +24,7 @@ pub(super) const CONFIGURATION: &str =
     "/apis/admissionregistration.k8s.io/v1/mutatingwebhookconfigurations/00-pawl-inject";
 pub(super) const STEP: Duration = Duration::from_millis(100);
 
-/// A manual clock, an API server in memory, and the settings of one replica.
+/// A manual clock, a fake API server, and the settings of the replica whose pod is named `a`.
 pub(super) struct Scene {
     pub(super) clock: Clock,
     pub(super) hand: ManualClockHandle,
@@ -37,13 +37,14 @@ impl Scene {
         tokio::time::sleep(Duration::from_secs(seconds)).await;
     }
 
-    /// The CA of a pod that expires in `seconds`; it has expired if that is negative.
+    /// Generates a CA for the replica in `pod` that expires in `seconds`. A negative value gives an
+    /// expired CA.
     pub(super) fn authority_of(&self, pod: &str, seconds: i64) -> CertificateDer<'static> {
         let now = self.clock.wall().unix_seconds();
         certificate(&format!("{AUTHORITY}{pod}"), now + seconds)
     }
 
-    /// The certificates in the bundle of a webhook.
+    /// Returns the certificates in the bundle of the webhook at this index.
     pub(super) fn bundle(&self, webhook: usize) -> Vec<CertificateDer<'static>> {
         let configuration = self.api.get(CONFIGURATION).unwrap();
         let bundle = &configuration["webhooks"][webhook]["clientConfig"]["caBundle"];
@@ -61,17 +62,21 @@ impl Scene {
     }
 }
 
+/// Generates a self-signed CA certificate with this common name and expiry (a Unix timestamp in
+/// seconds).
 pub(super) fn certificate(name: &str, not_after: i64) -> CertificateDer<'static> {
     let mut params = CertificateParams::new(Vec::new()).unwrap();
     params.distinguished_name.push(DnType::CommonName, name);
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     let seconds = Duration::from_secs(u64::try_from(not_after).unwrap());
     params.not_after = rcgen::date_time_ymd(1970, 1, 1) + seconds;
+
     let key = KeyPair::generate().unwrap();
     params.self_signed(&key).unwrap().der().clone()
 }
 
-/// The configuration as the chart creates it, with two webhooks.
+/// Builds a MutatingWebhookConfiguration like the chart's, with two webhooks that have the given
+/// bundles.
 pub(super) fn configuration(bundles: [&[&CertificateDer<'static>]; 2]) -> Value {
     let webhook = |name: &str, bundle: &[&CertificateDer<'static>]| {
         let texts: Vec<_> = bundle.iter().map(|certificate| pem(certificate)).collect();
@@ -83,6 +88,7 @@ pub(super) fn configuration(bundles: [&[&CertificateDer<'static>]; 2]) -> Value 
             },
         })
     };
+
     let [first, second] = bundles;
     json!({"webhooks": [webhook("pods.pawl.dev", first), webhook("more.pawl.dev", second)]})
 }
@@ -106,7 +112,7 @@ fn config(client: Client) -> SelfSignedConfig {
     }
 }
 
-/// Runs a scenario with an empty configuration, in paused time.
+/// Runs a scenario in paused time. Both bundles start out empty, and the pods `a` and `b` exist.
 pub(super) async fn run_scene<F: Future<Output = ()>>(scenario: impl FnOnce(Rc<Scene>) -> F) {
     let (clock, hand) = Clock::manual();
     let (api, client, serving) = FakeApi::new(clock.clone());
@@ -116,10 +122,12 @@ pub(super) async fn run_scene<F: Future<Output = ()>>(scenario: impl FnOnce(Rc<S
         api,
         config: config(client),
     });
+
     scene.set_bundles(&[]);
     for pod in ["a", "b"] {
         add_pod(&scene.api, pod);
     }
+
     tokio::select! {
         _ = async { tokio::join!(serving, in_step(&scene.hand, STEP)) } => {}
         () = scenario(Rc::clone(&scene)) => {}
@@ -132,6 +140,7 @@ fn add_pod(api: &FakeApi, name: &str) {
         _ => "/api/v1/namespaces/pawl-system/pods/b",
     };
     api.put(path, json!({"metadata": {"name": name}}));
+
     // A pod in another namespace is not a replica.
     api.put(
         "/api/v1/namespaces/shop/pods/gone",
@@ -139,7 +148,8 @@ fn add_pod(api: &FakeApi, name: &str) {
     );
 }
 
-/// Whether an API server that trusts `trusted` accepts the certificate `shown`.
+/// Returns whether an API server that trusts the CAs in `trusted` accepts the certificate
+/// `presented` at the given time.
 pub(super) fn accepts(
     trusted: &[CertificateDer<'static>],
     shown: &CertifiedKey,
@@ -152,9 +162,11 @@ pub(super) fn accepts(
     let Ok(verifier) = verifier.build() else {
         return false;
     };
+
     let at = Duration::from_secs(u64::try_from(at.unix_seconds()).unwrap());
     let name = ServerName::try_from("pawl-webhook.pawl-system.svc").unwrap();
     let at = UnixTime::since_unix_epoch(at);
+
     verifier
         .verify_server_cert(&shown.cert[0], &[], &name, &[], at)
         .is_ok()

@@ -1,4 +1,4 @@
-//! A certificate in a directory, such as a mounted Secret that cert-manager keeps.
+//! Loads the certificate from a directory, such as a mounted Secret that cert-manager maintains.
 
 use std::{fs, io, path::Path, sync::Arc, time::Duration};
 
@@ -19,7 +19,7 @@ use super::{
     serving::{Pair, Serving},
 };
 
-/// How often the files are read when no change was seen.
+/// How often the files are reloaded while the watch reports no change.
 const POLL_INTERVAL: Duration = Duration::from_mins(1);
 
 /// Why `tls.crt` and `tls.key` cannot be served.
@@ -42,50 +42,54 @@ enum PairError {
     Expired { seconds: i64 },
 }
 
-/// Serves the certificate in `folder`, and each newer one, for ever. While the files are unusable, the last good
-/// certificate stays in use.
+/// Serves the certificate in `directory` forever, and reloads it when it changes. While the files
+/// are unusable, the last good certificate stays in use.
 pub(super) async fn run(
-    folder: &Path,
+    directory: &Path,
     clock: &Clock,
     serving: &Serving,
     latch: Latch,
     concern: &Concern,
 ) {
-    let mut watch = Watch::new(folder);
+    let mut watch = Watch::new(directory);
     let mut latch = Some(latch);
     let mut served: Option<Vec<CertificateDer<'static>>> = None;
+
     loop {
-        match load(folder, clock.wall().unix_seconds()) {
+        match load(directory, clock.wall().unix_seconds()) {
             Ok(pair) => {
                 report_expiry(pair.not_after, clock.wall(), concern);
                 if served.as_ref() != Some(&pair.key.cert) {
                     serving.switch(&pair);
                     served = Some(pair.key.cert.clone());
-                    tracing::info!(folder = %folder.display(), "loaded the webhook's certificate");
+                    tracing::info!(directory = %directory.display(), "loaded the webhook's certificate");
                 }
                 drop(latch.take());
             }
             Err(error) => {
-                tracing::error!(%error, folder = %folder.display(), "the webhook's certificate cannot be used");
+                tracing::error!(%error, directory = %directory.display(), "the webhook's certificate cannot be used");
                 concern.raise(error.to_string());
             }
         }
+
         tokio::select! {
             () = watch.changed() => {}
-            // Also without a change of the files, because the certificate may expire.
+            // Poll even if the files are unchanged, because the certificate may expire.
             () = clock.sleep(POLL_INTERVAL) => {}
         }
     }
 }
 
-fn load(folder: &Path, now: i64) -> Result<Pair, PairError> {
+/// Reads and validates `tls.crt` and `tls.key`. `now` is a Unix timestamp in seconds.
+fn load(directory: &Path, now: i64) -> Result<Pair, PairError> {
     let read = |file: &'static str| {
-        fs::read(folder.join(file)).map_err(|source| PairError::Read { file, source })
+        fs::read(directory.join(file)).map_err(|source| PairError::Read { file, source })
     };
     let chain: Vec<_> = CertificateDer::pem_slice_iter(&read("tls.crt")?)
         .collect::<Result<_, _>>()
         .map_err(|_| PairError::NoCertificate)?;
     let key = PrivateKeyDer::from_pem_slice(&read("tls.key")?).map_err(|_| PairError::NoKey)?;
+
     let first = chain.first().ok_or(PairError::NoCertificate)?;
     let (_, parsed) = X509Certificate::from_der(first).map_err(|_| PairError::Malformed)?;
     let not_after = parsed.validity().not_after.timestamp();
@@ -93,6 +97,7 @@ fn load(folder: &Path, now: i64) -> Result<Pair, PairError> {
         let seconds = now.saturating_sub(not_after);
         return Err(PairError::Expired { seconds });
     }
+
     let key = CertifiedKey::from_der(chain, key, &tls::provider())?;
     Ok(Pair {
         key: Arc::new(key),

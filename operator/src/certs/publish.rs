@@ -1,4 +1,4 @@
-//! Publishes this replica's CAs in the webhook's configuration.
+//! Publishes this replica's CAs in the `caBundle` of the webhook configuration.
 
 use std::{collections::BTreeSet, pin::pin, time::Duration};
 
@@ -30,10 +30,13 @@ use super::{
 };
 use crate::api::{CallError, call, patch_params};
 
-/// Shortest and longest pause after an error. Pauses have full jitter.
-const BACKOFF: (Duration, Duration) = (Duration::from_millis(200), Duration::from_secs(30));
+/// The minimum delay before a retry.
+const MIN_BACKOFF: Duration = Duration::from_millis(200);
+/// The maximum delay before a retry.
+const MAX_BACKOFF: Duration = Duration::from_secs(30);
 
-/// Keeps the wanted CAs in the configuration, and reports when they have been seen there.
+/// Keeps the desired CAs in the webhook configuration, and reports when the watch has observed them
+/// there.
 pub(super) struct Publisher {
     config: SelfSignedConfig,
     clock: Clock,
@@ -41,20 +44,21 @@ pub(super) struct Publisher {
     seen: watch::Sender<Vec<CertificateDer<'static>>>,
 }
 
-/// The handle by which the rotation controls a [`Publisher`].
+/// The handle through which the rotation controls a [`CaPublisher`].
 pub(super) struct Publication {
     wanted: watch::Sender<Vec<CertificateDer<'static>>>,
     seen: watch::Receiver<Vec<CertificateDer<'static>>>,
 }
 
 impl Publication {
-    /// Publishes exactly these CAs for this replica, and waits until the watch shows them in the configuration.
-    /// Cancel safe.
+    /// Publishes exactly these CAs for this replica, and waits until the watch shows them in the
+    /// configuration. This is cancel safe.
     pub(super) async fn publish(&mut self, authorities: Vec<CertificateDer<'static>>) {
         self.wanted.send_replace(authorities.clone());
+
         let is_published = self.seen.wait_for(|seen| *seen == authorities);
         if is_published.await.map(drop).is_err() {
-            // The publisher has ended, so the CAs will never be published.
+            // The publisher has stopped, so the CAs will never be published.
             std::future::pending::<()>().await;
         }
     }
@@ -64,6 +68,7 @@ impl Publisher {
     pub(super) fn new(config: SelfSignedConfig, clock: Clock) -> (Self, Publication) {
         let (wanted, wanted_receiver) = watch::channel(Vec::new());
         let (seen_sender, seen) = watch::channel(Vec::new());
+
         let publisher = Self {
             config,
             clock,
@@ -73,11 +78,13 @@ impl Publisher {
         (publisher, Publication { wanted, seen })
     }
 
-    /// Publishes the wanted CAs, and restores them when others change the configuration. Runs for ever; cancel safe.
+    /// Publishes the desired CAs, and restores them if someone else changes the configuration. Runs
+    /// forever, and is cancel safe.
     pub(super) async fn run(mut self, concern: &Concern) {
         let api: Api<MutatingWebhookConfiguration> = Api::all(self.config.client.clone());
         let changes = watch_object(api.clone(), &self.config.configuration).default_backoff();
         let mut changes = pin!(changes);
+
         let mut failures = 0;
         let mut current = loop {
             match changes.next().await {
@@ -86,6 +93,7 @@ impl Publisher {
                 None => return,
             }
         };
+
         loop {
             let pause = match self.reconcile(&api, current.as_ref()).await {
                 Ok(()) => {
@@ -93,15 +101,16 @@ impl Publisher {
                     concern.clear();
                     self.config.timing.check
                 }
-                // The watch will deliver the newer version, and so start the next attempt.
-                Err(error) if error.is_conflict() => BACKOFF.1,
+                // The watch will deliver the newer version, which triggers the next attempt.
+                Err(error) if error.is_conflict() => MAX_BACKOFF,
                 Err(error) => {
                     failures += 1;
-                    tracing::warn!(%error, configuration = self.config.configuration, "the CA was not published, will retry");
+                    tracing::warn!(%error, configuration = self.config.configuration, "failed to publish the CA, will retry");
                     concern.raise(format!("the CA is not published: {error}"));
                     backoff(failures)
                 }
             };
+
             tokio::select! {
                 Some(change) = changes.next() => match change {
                     Ok(object) => current = object,
@@ -115,7 +124,8 @@ impl Publisher {
         }
     }
 
-    /// Writes the bundles that differ. If none does, reports the wanted CAs as published.
+    /// Writes every bundle that differs from its desired content. If none differs, reports the
+    /// desired CAs as published.
     async fn reconcile(
         &mut self,
         api: &Api<MutatingWebhookConfiguration>,
@@ -129,19 +139,20 @@ impl Publisher {
         if webhooks.is_empty() {
             return Err(PublishError::Missing);
         }
+
         let has_others = webhooks
             .iter()
             .any(|webhook| bundle::names_other_replicas(ca_bundle(webhook), &self.config.pod));
         let pods = if has_others {
-            let pods = self.pods().await;
-            // Without the list it is unknown which pods exist, so all CAs of other replicas stay.
-            pods.inspect_err(
-                |error| tracing::warn!(%error, "the operator's pods could not be listed"),
-            )
-            .ok()
+            // If the pods cannot be listed, no CA is removed on the grounds that its pod is gone.
+            self.pods()
+                .await
+                .inspect_err(|error| tracing::warn!(%error, "failed to list the operator's pods"))
+                .ok()
         } else {
             None
         };
+
         let input = MergeInput {
             own: &wanted,
             pod: &self.config.pod,
@@ -163,12 +174,14 @@ impl Publisher {
                 })
             })
             .collect();
+
         if !changed.is_empty() {
             self.write(api, current, &changed).await?;
-            // Success is reported only when the watch shows the change, because API servers learn of it by a watch
-            // too, at about the same time.
+            // The CAs count as published only once the watch shows the change. API servers also
+            // learn of it through a watch, at about the same time.
             return Ok(());
         }
+
         let is_published = webhooks
             .iter()
             .all(|webhook| bundle::has(ca_bundle(webhook), &wanted));
@@ -179,11 +192,12 @@ impl Publisher {
                 differs
             });
         }
+
         Ok(())
     }
 
-    /// Patches the webhooks, merged by name. The `resourceVersion` makes it a conflict if the object has changed
-    /// meanwhile.
+    /// Patches the given webhooks, which the API server merges by name. The patch includes the
+    /// `resourceVersion`, so it fails with a conflict if the object has changed in the meantime.
     async fn write(
         &self,
         api: &Api<MutatingWebhookConfiguration>,
@@ -194,6 +208,7 @@ impl Publisher {
             "metadata": {"resourceVersion": current.metadata.resource_version},
             "webhooks": webhooks,
         });
+
         let patch = Patch::Strategic(&patch);
         call(api.patch(&self.config.configuration, &patch_params(), &patch)).await?;
         tracing::info!(
@@ -203,7 +218,7 @@ impl Publisher {
         Ok(())
     }
 
-    /// The names of the pods in the operator's namespace.
+    /// Lists the names of the pods in the operator's namespace.
     async fn pods(&self) -> Result<BTreeSet<String>, CallError> {
         let pods: Api<Pod> = Api::namespaced(self.config.client.clone(), &self.config.namespace);
         let list = call(pods.list_metadata(&ListParams::default())).await?;
@@ -219,7 +234,7 @@ enum PublishError {
         "the MutatingWebhookConfiguration does not exist or has no webhook: install the chart, which creates it"
     )]
     Missing,
-    /// The API server refused the call, or did not answer.
+    /// The API server refused the call, or did not respond.
     #[error("{0}")]
     Call(#[from] CallError),
 }
@@ -242,11 +257,14 @@ fn ca_bundle(webhook: &MutatingWebhook) -> &[u8] {
     bundle.map_or(&[], |bundle| bundle.0.as_slice())
 }
 
+/// Returns the delay before the next retry, using exponential backoff with full jitter.
 fn backoff(failures: u32) -> Duration {
-    let (shortest, longest) = BACKOFF;
-    let most = shortest.saturating_mul(1 << failures.min(10)).min(longest);
-    most.mul_f64(rand::rng().random_range(0.0..=1.0))
-        .max(shortest)
+    let ceiling = MIN_BACKOFF
+        .saturating_mul(1 << failures.min(10))
+        .min(MAX_BACKOFF);
+    ceiling
+        .mul_f64(rand::rng().random_range(0.0..=1.0))
+        .max(MIN_BACKOFF)
 }
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! Certificates that the operator issues, and their rotation.
+//! Issues and rotates the operator's self-signed certificates.
 
 use std::time::Duration;
 
@@ -15,25 +15,30 @@ use super::{
     serving::Serving,
 };
 
-/// Pause after a certificate could not be created, which only a failing random source can cause.
+/// The delay before retrying to generate a certificate. Only a failing random source can make that
+/// necessary.
 const RETRY_PAUSE: Duration = Duration::from_secs(10);
 
-/// Publishes, rotates and monitors the certificates for ever.
+/// Publishes, rotates and monitors the certificates forever.
 pub(super) async fn run(
     config: SelfSignedConfig,
     clock: Clock,
     serving: &Serving,
     latch: Latch,
-    [concern, end]: [&Concern; 2],
+    publish_concern: &Concern,
+    expiry_concern: &Concern,
 ) {
     let (publisher, publication) = Publisher::new(config.clone(), clock.clone());
+
     tokio::select! {
-        () = publisher.run(concern) => {}
-        () = monitor_expiry(&config.timing, &clock, serving, end) => {}
+        () = publisher.run(publish_concern) => {}
+        () = monitor_expiry(&config.timing, &clock, serving, expiry_concern) => {}
         () = rotate(&config, &clock, serving, latch, publication) => {}
     }
 }
 
+/// Serves the first certificate and marks the replica as ready, then replaces the certificate
+/// whenever it is due.
 async fn rotate(
     config: &SelfSignedConfig,
     clock: &Clock,
@@ -42,27 +47,32 @@ async fn rotate(
     mut publication: Publication,
 ) {
     let timing = config.timing;
+
     let mut current = make(config, clock).await;
     publication.publish(vec![current.certificate.clone()]).await;
     clock.sleep(timing.start).await;
     serving.switch(&current.pair);
     latch.release();
     tracing::info!("published the webhook's CA; serving its certificate");
+
     loop {
         wait_until_due(clock, &timing, current.pair.not_after).await;
+
         let next = loop {
             let next = make(config, clock).await;
             let both = vec![current.certificate.clone(), next.certificate.clone()];
             publication.publish(both).await;
             clock.sleep(timing.settle).await;
-            // Publishing waits for the API server. After a long outage the new certificate may be due for renewal
-            // itself.
+            // Publishing blocks while the API server is unavailable. After a long outage, the new
+            // certificate may already be due for rotation itself.
             if !is_due(clock.wall(), &timing, next.pair.not_after) {
                 break next;
             }
         };
+
         serving.switch(&next.pair);
-        tracing::info!("renewed the webhook's certificate");
+        tracing::info!("rotated the webhook's certificate");
+
         // A handshake that began before the switch may still be verified against the old CA.
         clock.sleep(timing.settle).await;
         current = next;
@@ -70,8 +80,8 @@ async fn rotate(
     }
 }
 
-/// Reports when the certificate expires soon. Renewal begins a third of the lifetime earlier, so it has failed since
-/// then.
+/// Reports a concern while the certificate is about to expire. Rotation starts a third of the
+/// lifetime before the expiry, so this means that it has been failing since then.
 async fn monitor_expiry(timing: &Timing, clock: &Clock, serving: &Serving, concern: &Concern) {
     loop {
         if let Some(not_after) = serving.not_after() {
@@ -81,25 +91,27 @@ async fn monitor_expiry(timing: &Timing, clock: &Clock, serving: &Serving, conce
     }
 }
 
+/// Generates a CA and a serving certificate, retrying until that succeeds.
 async fn make(config: &SelfSignedConfig, clock: &Clock) -> Authority {
     loop {
         match Authority::make(config, clock.wall()) {
             Ok(authority) => return authority,
-            Err(error) => tracing::error!(%error, "no certificate could be created, will retry"),
+            Err(error) => tracing::error!(%error, "failed to generate a certificate, will retry"),
         }
         clock.sleep(RETRY_PAUSE).await;
     }
 }
 
-/// Waits until the certificate has to be renewed. Polls the wall clock, because it may be set, and API servers judge
-/// the expiry by theirs.
+/// Waits until the certificate is due for rotation. This polls the wall clock instead of sleeping
+/// once, because that clock can jump, and API servers check the expiry against their own wall
+/// clocks.
 async fn wait_until_due(clock: &Clock, timing: &Timing, not_after: i64) {
     while !is_due(clock.wall(), timing, not_after) {
         clock.sleep(timing.lifetime / 50).await;
     }
 }
 
-/// Whether two thirds of the lifetime have passed.
+/// Returns whether two thirds of the certificate's lifetime have passed.
 fn is_due(now: WallTime, timing: &Timing, not_after: i64) -> bool {
     now.plus(timing.lifetime / 3).unix_seconds() >= not_after
 }

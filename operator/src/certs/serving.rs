@@ -1,4 +1,4 @@
-//! The certificate that TLS handshakes use.
+//! Provides the current certificate to TLS handshakes.
 
 use std::sync::Arc;
 
@@ -9,18 +9,18 @@ use rustls::{
     sign::CertifiedKey,
 };
 
-/// The certificate in use. Handshakes fail as long as there is none.
+/// Holds the certificate that is currently served. Handshakes fail until there is one.
 #[derive(Debug)]
 pub(super) struct Serving {
     current: ArcSwapOption<CertifiedKey>,
     expiry: IntGauge,
 }
 
-/// A certificate with its private key.
+/// A serving certificate together with its private key.
 #[derive(Clone, Debug)]
 pub(super) struct Pair {
     pub(super) key: Arc<CertifiedKey>,
-    /// When it expires, in seconds since 1970.
+    /// The expiry, as a Unix timestamp in seconds.
     pub(super) not_after: i64,
 }
 
@@ -32,18 +32,19 @@ impl Serving {
         }
     }
 
-    /// When the certificate in use expires, in seconds since 1970; none before there is one.
+    /// Returns the expiry of the current certificate as a Unix timestamp in seconds, or `None` if
+    /// there is no certificate yet.
     pub(super) fn not_after(&self) -> Option<i64> {
         let is_there = self.current.load().is_some();
         is_there.then(|| self.expiry.get())
     }
 
-    /// The certificate in use.
+    /// Returns the current certificate and its key.
     pub(super) fn served(&self) -> Option<Arc<CertifiedKey>> {
         self.current.load_full()
     }
 
-    /// Uses this certificate from the next handshake on.
+    /// Serves this certificate starting with the next handshake.
     pub(super) fn switch(&self, pair: &Pair) {
         self.current.store(Some(Arc::clone(&pair.key)));
         self.expiry.set(pair.not_after);

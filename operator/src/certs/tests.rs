@@ -7,8 +7,9 @@ fn a_near_expiry_is_reported_until_renewal() {
     let now = Clock::manual().0.wall();
     let in_seconds = |seconds: i64| now.unix_seconds() + seconds;
     let is_reported = || format!("{readiness:?}").contains("expires in");
-    for (left, expected) in [(3_601, false), (3_600, true), (-5, true), (86_400, false)] {
-        report_expiry(in_seconds(left), now, &concern);
-        assert_eq!(is_reported(), expected, "{left} s left");
+
+    for (remaining, expected) in [(3_601, false), (3_600, true), (-5, true), (86_400, false)] {
+        report_expiry(in_seconds(remaining), now, &concern);
+        assert_eq!(is_reported(), expected, "{remaining} s left");
     }
 }

@@ -1,4 +1,4 @@
-//! Settings for pods that do not have their own.
+//! The flags that set injection defaults, which apply to pods that do not override them.
 
 #![allow(rustdoc::invalid_html_tags, reason = "the comments are the help texts")]
 
@@ -7,11 +7,12 @@ use pawl_kit::config::{ConfigError, Setting};
 
 use crate::inject::{self, Annotations, Defaults, USUAL_RESOURCES};
 
-/// The settings of [`Defaults`].
+/// The unvalidated command-line form of [`Defaults`].
 #[derive(clap::Args, Debug)]
 #[command(next_help_heading = "Injection")]
 pub struct DefaultArgs {
-    /// Resources of the sidecar where neither the pod nor its policies say some: JSON, as in a container
+    /// Sidecar resources to use when neither the pod nor its policies specify any, as JSON in the
+    /// format of a container's resources
     #[arg(
         long,
         env = "PAWL_SIDECAR_RESOURCES",
@@ -19,8 +20,9 @@ pub struct DefaultArgs {
         default_value = USUAL_RESOURCES
     )]
     sidecar_resources: String,
-    /// Further environment variables of the sidecar: a JSON list, as in a container. They replace those of the same name
-    /// that the webhook sets
+
+    /// Additional environment variables for the sidecar, as a JSON list in the format of a
+    /// container's env. They override variables of the same name that the webhook sets
     #[arg(
         long,
         env = "PAWL_SIDECAR_ENV",
@@ -28,8 +30,9 @@ pub struct DefaultArgs {
         default_value = "[]"
     )]
     sidecar_env: String,
-    /// Secret with credentials for the sidecar's image, which injected pods get as one of their imagePullSecrets; can be
-    /// repeated
+
+    /// Secret with credentials for pulling the sidecar image, which is added to the
+    /// imagePullSecrets of injected pods; can be repeated
     #[arg(
         long = "sidecar-pull-secret",
         env = "PAWL_SIDECAR_PULL_SECRETS",
@@ -37,7 +40,9 @@ pub struct DefaultArgs {
         value_delimiter = ','
     )]
     sidecar_pull_secrets: Vec<String>,
-    /// User and group that the sidecar runs as, or `platform` to leave them out of the pod: OpenShift chooses them
+
+    /// User and group ID that the sidecar runs as, or `platform` to leave them unset so that
+    /// OpenShift can assign them
     #[arg(
         long,
         env = "PAWL_SIDECAR_USER",
@@ -45,13 +50,15 @@ pub struct DefaultArgs {
         default_value = "65532"
     )]
     sidecar_user: String,
-    /// Have service meshes leave connections to the backends' ports alone, unless the pod says otherwise by
-    /// `pawl.dev/bypass-mesh`
+
+    /// Exclude connections to the backends' ports from service meshes, unless the pod overrides
+    /// this with `pawl.dev/bypass-mesh`
     #[arg(long, env = "PAWL_BYPASS_MESH")]
     bypass_mesh: bool,
-    /// Ports that the cluster's mesh leaves alone where no annotation says so, such as
-    /// traffic.sidecar.istio.io/excludeInboundPorts=9000,9001. The annotations of injected pods begin with them. May be given
-    /// more than once
+
+    /// Ports that the cluster's mesh excludes by default, such as
+    /// traffic.sidecar.istio.io/excludeInboundPorts=9000,9001. An annotation replaces the mesh's
+    /// default, so these ports are included in the annotations of injected pods; can be repeated
     #[arg(
         long,
         env = "PAWL_MESH_PORTS",
@@ -78,6 +85,7 @@ impl TryFrom<DefaultArgs> for Defaults {
             bypass_mesh,
             mesh_ports,
         } = args;
+
         let resources = inject::parse_resources(&sidecar_resources).map_err(|problem| {
             ConfigError::new(
                 RESOURCES,
@@ -89,11 +97,13 @@ impl TryFrom<DefaultArgs> for Defaults {
             let remedy = r#"give a JSON list such as [{"name":"PAWL_LOG_LEVEL","value":"debug"}]"#;
             ConfigError::new(ENV, error.to_string(), remedy)
         })?;
+
         let mut ports = Self::default().mesh_ports;
         for text in &mesh_ports {
-            let (name, list) = list(text)?;
-            ports.insert(name, list);
+            let (annotation, port_list) = list(text)?;
+            ports.insert(annotation, port_list);
         }
+
         Ok(Self {
             resources,
             env,
@@ -105,10 +115,11 @@ impl TryFrom<DefaultArgs> for Defaults {
     }
 }
 
+/// Parses the value of `--sidecar-user`. Returns `None` for `platform`.
 fn user(text: &str) -> Result<Option<u32>, ConfigError> {
     match (text, text.parse()) {
         ("platform", _) => Ok(None),
-        // The pod says `runAsNonRoot`, so the kubelet would never start 0.
+        // The sidecar runs with `runAsNonRoot`, so the kubelet would refuse to start it as user 0.
         (_, Ok(user)) if user != 0 => Ok(Some(user)),
         _ => {
             let problem = format!(
@@ -124,22 +135,26 @@ fn user(text: &str) -> Result<Option<u32>, ConfigError> {
     }
 }
 
+/// Parses one `ANNOTATION=PORTS` value of `--mesh-ports` into the annotation's name and value.
 fn list(text: &str) -> Result<<Annotations as IntoIterator>::Item, ConfigError> {
-    let wrong = |problem: &str| {
+    let invalid = |problem: &str| {
         let problem = format!("`{}` {problem}", text.escape_debug());
         let remedy =
             "give ANNOTATION=PORTS, such as config.linkerd.io/skip-inbound-ports=4567,4568";
         ConfigError::new(MESH_PORTS, problem, remedy)
     };
-    let (name, ports) = text.split_once('=').ok_or_else(|| wrong("has no ="))?;
-    if !inject::is_port_list(name) {
-        return Err(wrong(
+
+    let (annotation, ports) = text.split_once('=').ok_or_else(|| invalid("has no ="))?;
+    if !inject::is_port_list(annotation) {
+        return Err(invalid(
             "names no annotation by which Istio or Linkerd exclude ports",
         ));
     }
-    let is_listed = |byte: u8| byte.is_ascii_digit() || b",-* ".contains(&byte);
-    if !ports.bytes().all(is_listed) {
-        return Err(wrong("lists something else than ports"));
+
+    let is_allowed = |byte: u8| byte.is_ascii_digit() || b",-* ".contains(&byte);
+    if !ports.bytes().all(is_allowed) {
+        return Err(invalid("lists something else than ports"));
     }
-    Ok((name.to_owned(), ports.to_owned()))
+
+    Ok((annotation.to_owned(), ports.to_owned()))
 }

@@ -1,24 +1,28 @@
 use super::*;
 
-fn read(more: &[&str]) -> Result<Config, String> {
-    let needed = [
+/// Parses `extra` together with the required arguments, any of which `extra` may override.
+fn read(extra: &[&str]) -> Result<Config, String> {
+    let required = [
         "pawl-operator",
         "--namespace=pawl-system",
         "--pod-name=pawl-operator-7c9f",
         "--sidecar-image=pawl-sidecar:1",
     ];
-    let is_replaced = |argument: &&&str| {
+
+    let is_overridden = |argument: &&&str| {
         let name = argument.split('=').next();
-        more.iter().any(|given| given.split('=').next() == name)
+        extra.iter().any(|given| given.split('=').next() == name)
     };
-    let kept = needed.iter().filter(|argument| !is_replaced(argument));
-    let args = Args::try_parse_from(kept.chain(more)).map_err(|error| error.to_string())?;
+    let kept = required.iter().filter(|argument| !is_overridden(argument));
+
+    let args = Args::try_parse_from(kept.chain(extra)).map_err(|error| error.to_string())?;
     Config::try_from(args).map_err(|error| error.to_string())
 }
 
 #[test]
 fn defaults_apply() {
     let config = read(&[]).unwrap();
+
     assert_eq!(config.release, "pawl");
     assert_eq!(config.webhook_configuration, "00-pawl-inject");
     assert!(config.watch_namespaces.is_empty());
@@ -34,7 +38,7 @@ fn defaults_apply() {
 
 #[test]
 fn what_pods_get_can_be_set() {
-    let defaults = read(&[
+    let config = read(&[
         "--sidecar-resources={}",
         "--sidecar-env=[{\"name\":\"PAWL_LOG_LEVEL\",\"value\":\"debug\"}]",
         "--sidecar-pull-secret=mirror",
@@ -42,7 +46,8 @@ fn what_pods_get_can_be_set() {
         "--bypass-mesh",
         "--mesh-ports=traffic.sidecar.istio.io/excludeInboundPorts=9000,9001",
     ]);
-    let defaults = defaults.unwrap().defaults;
+    let defaults = config.unwrap().defaults;
+
     assert_eq!(defaults.resources, pawl_crds::Resources::default());
     assert_eq!(defaults.env[0].name, "PAWL_LOG_LEVEL");
     assert_eq!(defaults.pull_secrets, ["mirror"]);
@@ -59,14 +64,14 @@ fn namespaces_can_repeat() {
 
 #[test]
 fn errors_name_the_setting_and_the_remedy() {
-    let long = format!("--release={}", "a".repeat(54));
+    let too_long = format!("--release={}", "a".repeat(54));
     for (argument, expected) in [
         (
             "--release=Pawl",
             "--release (PAWL_RELEASE): `Pawl` is not a name",
         ),
         ("--release=a.b", "is not a name; give 1 to 53"),
-        (long.as_str(), "is not a name"),
+        (too_long.as_str(), "is not a name"),
         ("--namespace=-a", "--namespace (POD_NAMESPACE)"),
         ("--pod-name=a..b", "is not the name of an object"),
         (

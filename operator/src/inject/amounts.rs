@@ -1,4 +1,4 @@
-//! The sidecar's resources.
+//! Parses and chooses the sidecar's resource requests and limits.
 
 use std::sync::Arc;
 
@@ -8,17 +8,19 @@ use serde_json::{Value, json};
 
 use super::{pod::Pod, refusal::Refusal};
 
-/// The default resources. There is no limit on cpu, because a throttled sidecar renews late.
+/// The sidecar's default resources, as JSON. There is no CPU limit, because a throttled sidecar
+/// renews late.
 pub const USUAL: &str = r#"{"requests":{"cpu":"10m","memory":"16Mi"},"limits":{"memory":"256Mi"}}"#;
 
-/// Resources of a sidecar in a pod of the QoS class `Guaranteed`. The cpu limit is high, because a throttled sidecar renews late.
+/// The resources that are suggested for a sidecar in a pod of the QoS class `Guaranteed`. The CPU
+/// limit is high, because a throttled sidecar renews late.
 const GUARANTEED: &str =
     r#"{"requests":{"cpu":"500m","memory":"128Mi"},"limits":{"cpu":"500m","memory":"128Mi"}}"#;
 
 /// Reads the amount of one resource.
 type Get = fn(&ResourceAmounts) -> Option<&Quantity>;
 
-/// The resources by their names in a container.
+/// The supported resources: the name of each in a container's spec, and its getter.
 const KINDS: [(&str, Get); 3] = [
     ("cpu", |amounts| amounts.cpu.as_ref()),
     ("memory", |amounts| amounts.memory.as_ref()),
@@ -27,7 +29,7 @@ const KINDS: [(&str, Get); 3] = [
     }),
 ];
 
-/// Parses the annotation.
+/// Parses the value of the `pawl.dev/resources` annotation.
 pub(super) fn read(text: &str) -> Result<Resources, Refusal> {
     let remedy = || format!("give JSON such as {USUAL}");
     parse(text).map_err(|problem| Refusal::new(RESOURCES, problem, remedy()))
@@ -36,10 +38,13 @@ pub(super) fn read(text: &str) -> Result<Resources, Refusal> {
 /// Parses the resources of a container from JSON.
 ///
 /// # Errors
-/// A description of the fault.
+/// Returns a description of the problem if the JSON is invalid, an amount is not a quantity, or a
+/// request exceeds its limit.
 pub fn parse(text: &str) -> Result<Resources, String> {
     let resources: Resources = serde_json::from_str(text).map_err(|error| error.to_string())?;
-    let (requests, limits) = (resources.requests.as_ref(), resources.limits.as_ref());
+    let requests = resources.requests.as_ref();
+    let limits = resources.limits.as_ref();
+
     for (at, amounts) in [("requests", requests), ("limits", limits)] {
         for (name, get) in KINDS {
             if amounts
@@ -50,17 +55,19 @@ pub fn parse(text: &str) -> Result<Resources, String> {
             }
         }
     }
+
     for (name, get) in KINDS {
         let both = requests.and_then(get).zip(limits.and_then(get));
         if both.is_some_and(|(request, limit)| request.micros() > limit.micros()) {
             return Err(format!("requests.{name} is more than limits.{name}"));
         }
     }
+
     Ok(resources)
 }
 
-/// The sidecar's resources: those in the pod's annotation, else the largest of each amount in its policies, else the
-/// default.
+/// Chooses the sidecar's resources. The pod's annotation takes precedence, followed by the maximum
+/// of each amount across the pod's policies, and then by the default.
 pub(super) fn choose(
     wish: Option<&Resources>,
     policies: &[Arc<LockPolicy>],
@@ -73,8 +80,10 @@ pub(super) fn choose(
     chosen.unwrap_or_else(|| default.clone())
 }
 
-/// A warning if the pod has the QoS class `Guaranteed` without the sidecar, and loses it. A pod has that class if all its
-/// containers have limits of cpu and memory, and equal requests; missing requests equal the limits.
+/// Returns a warning if adding the sidecar would cost the pod its QoS class `Guaranteed`.
+///
+/// A pod has that class if every container has CPU and memory limits, and requests that equal them.
+/// A missing request defaults to the limit.
 pub(super) fn lost_guarantee(pod: Pod<'_>, sidecar: &Resources) -> Option<String> {
     let is_guaranteed = |resources: &Value| {
         ["cpu", "memory"].iter().all(|name| {
@@ -82,20 +91,24 @@ pub(super) fn lost_guarantee(pod: Pod<'_>, sidecar: &Resources) -> Option<String
             limit.is_string() && (request.is_null() || request == limit)
         })
     };
-    // With resources of the whole pod, those of its containers do not matter.
+
+    // If the pod sets pod-level resources, those of its containers do not affect the class.
     let is_lost = pod.spec()["resources"].is_null()
         && pod
             .containers()
             .all(|container| is_guaranteed(&container.value["resources"]))
         && !is_guaranteed(&json!(sidecar));
+
     is_lost.then(|| {
         format!("the sidecar's requests differ from its limits, so the pod's QoS class is Burstable, not Guaranteed; set {RESOURCES}, for example to {GUARANTEED}")
     })
 }
 
+/// Takes the maximum of each request and limit, and raises limits that end up below their request.
 fn largest(a: Resources, b: Resources) -> Resources {
     let requests = each(a.requests, b.requests);
     let mut limits = each(a.limits, b.limits);
+
     // The request of one policy may be larger than the limit of another.
     if let (Some(limits), Some(requests)) = (&mut limits, &requests) {
         let ResourceAmounts {
@@ -113,6 +126,7 @@ fn largest(a: Resources, b: Resources) -> Resources {
             }
         }
     }
+
     Resources { requests, limits }
 }
 
@@ -152,17 +166,20 @@ mod tests {
             policy("q", json!({"memory": {}}), json!({})),
         ];
         let default = parse(USUAL).unwrap();
+
         let choose = |wish, policies| json!(choose(wish, policies, &default));
         let expected = json!({
             "requests": {"cpu": "0.5", "memory": "64Mi", "ephemeral-storage": "3Gi"},
             "limits": {"cpu": "0.5", "memory": "1G", "ephemeral-storage": "3Gi"},
         });
         assert_eq!(choose(None, &policies), expected);
+
         let wish = parse(r#"{"limits":{"memory":"1Gi"}}"#).unwrap();
         assert_eq!(
             choose(Some(&wish), &policies),
             json!({"limits": {"memory": "1Gi"}})
         );
+
         assert_eq!(choose(None, &policies[2..])["requests"]["cpu"], "10m");
     }
 
@@ -176,6 +193,7 @@ mod tests {
             let pod = json!({"spec": {"containers": [{"resources": equal}, {"resources": app}], "resources": of_pod}});
             lost_guarantee(Pod::try_new(&pod).unwrap(), &parse(sidecar).unwrap()).is_some()
         };
+
         assert!(warns(&equal, Value::Null, USUAL));
         assert!(warns(&limits, Value::Null, USUAL));
         assert!(!warns(&burstable, Value::Null, USUAL));

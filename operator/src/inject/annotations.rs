@@ -1,4 +1,4 @@
-//! The user's settings in the pod's annotations.
+//! Parses the user's settings from the pod's annotations.
 
 use std::collections::BTreeSet;
 
@@ -22,7 +22,7 @@ use super::{
 
 /// The prefix of Pawl's annotations.
 const PREFIX: &str = "pawl.dev/";
-/// Annotations that users may set.
+/// The annotations that users may set. [`parse`] relies on their order.
 const KNOWN: [&str; 8] = [
     POLICIES,
     PORT,
@@ -33,38 +33,41 @@ const KNOWN: [&str; 8] = [
     CLI,
     BYPASS_MESH,
 ];
-/// Annotations that Pawl sets.
+/// The annotations that the operator sets.
 const OURS: [&str; 2] = [INJECTED, POLICY_SUM];
-/// Maximum length of an image reference, in bytes.
+/// The maximum length of an image reference.
 const MAX_IMAGE: usize = 512;
 
-/// The user's settings.
+/// The sidecar settings that a pod's annotations specify.
 #[derive(Clone, PartialEq, Debug)]
 pub(super) struct Settings {
-    /// Names of policies, in the order given.
+    /// The names of the pod's policies, in the order given.
     pub(super) policies: Vec<String>,
-    /// Port of the lock API.
+    /// The port of the lock API.
     pub(super) port: u16,
-    /// Port of the admin server.
+    /// The port of the admin server.
     pub(super) admin_port: u16,
-    /// Image of the sidecar.
+    /// The sidecar's image, if the pod overrides the default.
     pub(super) image: Option<String>,
-    /// Resources of the sidecar.
+    /// The sidecar's resources, if the pod overrides those of its policies and the default.
     pub(super) resources: Option<Resources>,
     /// Whether the API also listens on a Unix socket.
     pub(super) socket: bool,
-    /// Whether the application's containers get the program `pawl`.
+    /// Whether the `pawl` binary is mounted into the application's containers.
     pub(super) cli: bool,
-    /// Whether meshes exclude connections to the backends; `None` means the operator's default.
+    /// Whether connections to the backends bypass service meshes. `None` selects the operator's
+    /// default.
     pub(super) bypass_mesh: Option<bool>,
 }
 
-/// Parses the annotations. An invalid one adds to `refusals` and is parsed as its default.
+/// Parses the pod's annotations. An invalid annotation is reported in `refusals`, and its default
+/// is used instead.
 pub(super) fn read(pod: Pod<'_>, refusals: &mut Vec<Refusal>) -> Settings {
-    let none = Map::new();
-    let all = pod.annotations().unwrap_or(&none);
-    refusals.extend(all.keys().filter_map(|name| unknown(name)));
-    let mut text = |name| match all.get(name) {
+    let empty = Map::new();
+    let annotations = pod.annotations().unwrap_or(&empty);
+    refusals.extend(annotations.keys().filter_map(|name| unknown(name)));
+
+    let mut get_string = |name| match annotations.get(name) {
         None | Some(Value::Null) => None,
         Some(Value::String(text)) => Some(text.trim()),
         Some(_) => {
@@ -81,7 +84,8 @@ pub(super) fn read(pod: Pod<'_>, refusals: &mut Vec<Refusal>) -> Settings {
         socket,
         cli,
         bypass,
-    ] = KNOWN.map(&mut text);
+    ] = KNOWN.map(&mut get_string);
+
     let settings = Settings {
         policies: valid(Some(names(policies)), refusals).unwrap_or_default(),
         port: valid(port.map(|text| number(PORT, text)), refusals).unwrap_or(DEFAULT_PORT),
@@ -93,26 +97,32 @@ pub(super) fn read(pod: Pod<'_>, refusals: &mut Vec<Refusal>) -> Settings {
         cli: valid(cli.map(|text| yes_or_no(CLI, text)), refusals).unwrap_or(false),
         bypass_mesh: valid(bypass.map(|text| yes_or_no(BYPASS_MESH, text)), refusals),
     };
+
     if settings.port == settings.admin_port {
         let problem = format!("{PORT} and {ADMIN_PORT} are both {}", settings.port);
         refusals.push(Refusal::new(ADMIN_PORT, problem, "use two different ports"));
     }
+
     settings
 }
 
-/// The value of an annotation that is set and valid.
+/// Returns the parsed value of an annotation. Returns `None` if the annotation is not set, or if it
+/// is invalid, in which case the error is added to `refusals`.
 fn valid<T>(parsed: Option<Result<T, Refusal>>, refusals: &mut Vec<Refusal>) -> Option<T> {
     parsed?.map_err(|refusal| refusals.push(refusal)).ok()
 }
 
+/// Returns a refusal if the annotation has Pawl's prefix but is not one that Pawl knows.
 fn unknown(name: &str) -> Option<Refusal> {
     if !name.starts_with(PREFIX) || KNOWN.contains(&name) || OURS.contains(&name) {
         return None;
     }
+
     let remedy = format!("remove it, or use one of {}", KNOWN.join(", "));
     Some(Refusal::new(shown(name), "unknown annotation", remedy))
 }
 
+/// Parses a comma-separated list of distinct policy names.
 fn names(text: Option<&str>) -> Result<Vec<String>, Refusal> {
     let wrong = |problem: String| {
         let remedy = format!(
@@ -120,6 +130,7 @@ fn names(text: Option<&str>) -> Result<Vec<String>, Refusal> {
         );
         Err(Refusal::new(POLICIES, problem, remedy))
     };
+
     let Some(text) = text else {
         return wrong("is missing".to_owned());
     };
@@ -130,6 +141,7 @@ fn names(text: Option<&str>) -> Result<Vec<String>, Refusal> {
     if names.len() > MAX_POLICIES_PER_POD {
         return wrong(format!("names {} policies", names.len()));
     }
+
     let mut seen = BTreeSet::new();
     for name in &names {
         if name.is_empty() {
@@ -145,9 +157,11 @@ fn names(text: Option<&str>) -> Result<Vec<String>, Refusal> {
             return wrong(format!("names {} twice", shown(name)));
         }
     }
+
     Ok(names.into_iter().map(str::to_owned).collect())
 }
 
+/// Parses the value of the annotation `name` as an unprivileged port.
 fn number(name: &str, text: &str) -> Result<u16, Refusal> {
     let digits = text.bytes().all(|byte| byte.is_ascii_digit());
     match text.parse::<u16>() {
@@ -172,8 +186,10 @@ fn yes_or_no(name: &str, text: &str) -> Result<bool, Refusal> {
     }
 }
 
-/// Whether the text may be an image reference. The API server accepts any text, and the kubelet checks the grammar. This
-/// finds the usual mistakes earlier: an empty value, spaces, a template that was not filled in, a URL.
+/// Returns whether the string looks like an image reference.
+///
+/// The API server accepts any string, and only the kubelet checks the grammar. This check catches
+/// the common mistakes earlier: an empty value, spaces, an unexpanded template, or a URL.
 pub fn is_image(text: &str) -> bool {
     let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"._-/:@[]".contains(&byte);
     (1..=MAX_IMAGE).contains(&text.len()) && text.bytes().all(is_allowed) && !text.contains("//")
@@ -183,6 +199,7 @@ fn reference(text: &str) -> Result<String, Refusal> {
     if is_image(text) {
         return Ok(text.to_owned());
     }
+
     Err(Refusal::new(
         IMAGE,
         format!("{} is not an image reference", shown(text)),

@@ -1,8 +1,9 @@
-//! The program `pawl` in the application's containers.
+//! Makes the `pawl` binary available in the application's containers.
 //!
-//! The sidecar copies the program from its image to a volume before it is ready. The containers mount this one file by
-//! `subPath`, so that the rest of `/usr/local/bin` stays visible. The file must exist when such a container starts,
-//! because the kubelet would create a directory in its place. So only containers behind the sidecar mount it.
+//! Before it becomes ready, the sidecar copies the binary from its image to a volume. The
+//! containers mount that single file with `subPath`, so that the rest of `/usr/local/bin` stays
+//! visible. The file must exist when such a container starts, or else the kubelet creates a
+//! directory in its place. Therefore only containers that start after the sidecar mount it.
 
 use std::path::Path;
 
@@ -11,50 +12,56 @@ use serde_json::{Value, json};
 
 use super::{
     mesh,
-    pod::{Container, LISTS, Pod},
+    pod::{Container, INIT_CONTAINERS, Pod},
     refusal::{Refusal, shown},
     volumes::CLI,
 };
 
-/// The program in the sidecar's mount of the volume.
+/// The path to which the sidecar copies the binary, inside its own mount of the volume.
 pub(super) const COPY: &str = "/var/run/pawl/cli/pawl";
-/// The program in the application's containers.
+/// The path of the binary in the application's containers.
 const PATH: &str = "/usr/local/bin/pawl";
 
-/// The volume is in memory, because a node's disk may be mounted `noexec`, and because the cluster autoscaler does not
-/// evict pods with an `emptyDir` on disk. The program's size counts as memory of the sidecar. The limit reserves nothing,
-/// and has room for a debug build.
+/// Builds the volume for the binary.
+///
+/// It is memory-backed because a node's disk may be mounted `noexec`, and because the cluster
+/// autoscaler does not evict pods with a disk-backed `emptyDir`. The binary counts towards the
+/// sidecar's memory usage. The size limit reserves nothing, and is large enough for a debug build.
 pub(super) fn volume() -> Value {
-    json!({"name": CLI.0, "emptyDir": {"medium": "Memory", "sizeLimit": "32Mi"}})
+    json!({"name": CLI.name, "emptyDir": {"medium": "Memory", "sizeLimit": "32Mi"}})
 }
 
-/// The mount that a container lacks; `None` if it has it, or starts before the sidecar.
+/// Returns the mount to add to a container, or `None` if the container already has it or starts
+/// before the sidecar.
 pub(super) fn lacking_mount(pod: Pod<'_>, container: Container<'_>) -> Option<Value> {
     let has = container.mounts().iter().any(|m| m["mountPath"] == PATH);
     (!has && !starts_before_sidecar(pod, container))
-        .then(|| json!({"name": CLI.0, "mountPath": PATH, "subPath": "pawl", "readOnly": true}))
+        .then(|| json!({"name": CLI.name, "mountPath": PATH, "subPath": "pawl", "readOnly": true}))
 }
 
-/// Whether the mount is the one that the webhook adds.
+/// Returns whether the mount is exactly the one that the webhook adds.
 pub(super) fn is_given(mount: &Value) -> bool {
-    mount["name"] == CLI.0
+    mount["name"] == CLI.name
         && mount["mountPath"] == PATH
         && mount["subPath"] == "pawl"
         && mount["readOnly"] == true
 }
 
-/// The mounts of a container that would keep it, or the sidecar, from starting.
+/// Returns a refusal for each mount that would prevent the container or the sidecar from starting.
 pub(super) fn conflicts(pod: Pod<'_>, container: Container<'_>) -> Vec<Refusal> {
     let at = format!("{}.volumeMounts", container.path());
     let is_early = starts_before_sidecar(pod, container);
     let gets_mount = !is_early && !mesh::is_of_mesh(container);
+
     let conflict = |mount: &Value| {
         if is_given(mount) {
             let problem = format!("mounts {PATH} before the sidecar has written it");
             let remedy = "remove the mount, or start the container after the sidecar";
             return is_early.then(|| Refusal::new(&at, problem, remedy));
         }
-        // The mount point cannot be created in a read-only volume, and would be left behind in a writable one.
+
+        // The mount point cannot be created in a read-only volume, and would be left behind in a
+        // writable one.
         let path = mount["mountPath"].as_str()?;
         let overlaps = Path::new(PATH).starts_with(path) || Path::new(path).starts_with(PATH);
         (gets_mount && overlaps).then(|| {
@@ -66,10 +73,15 @@ pub(super) fn conflicts(pod: Pod<'_>, container: Container<'_>) -> Vec<Refusal> 
             Refusal::new(&at, problem, remedy)
         })
     };
+
     container.mounts().iter().filter_map(conflict).collect()
 }
 
-/// Only a later webhook can cause this: the first review puts the sidecar before all containers of the application.
+/// Returns whether the container starts before the sidecar. Only a later webhook can cause that,
+/// because the first review puts the sidecar before all of the application's containers.
 fn starts_before_sidecar(pod: Pod<'_>, container: Container<'_>) -> bool {
-    container.list == LISTS[0] && pod.sidecar().is_some_and(|it| container.index < it.index)
+    container.list == INIT_CONTAINERS
+        && pod
+            .sidecar()
+            .is_some_and(|sidecar| container.index < sidecar.index)
 }

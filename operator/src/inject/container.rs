@@ -14,17 +14,18 @@ use super::{
     volumes::{self, API_ACCESS, CLI, POLICIES, SECRETS, SOCKET, SOCKET_FILE, TOKEN, TOKEN_FILE},
 };
 
-/// User and group of the sidecar, the same as in its image.
+/// The sidecar's user and group id, which match those in its image.
 pub(super) const USER: u32 = 65_532;
-/// The program in its image, which has no shell and no search path.
+/// The absolute path of the sidecar's binary, whose image has neither a shell nor a search path.
 const PROGRAM: &str = "/pawl-sidecar";
 
-/// Makes the token and the socket accessible to every user of the pod, because the application's user is not known
-/// here. The volumes belong to the pod alone.
+/// The variable that makes the token and the socket accessible to every user in the pod. It is
+/// needed because the webhook does not know the application's user, and safe because the volumes
+/// are private to the pod.
 const SHARED_FILES: &str = "PAWL_SHARED_FILES";
 const LOG_FORMAT: &str = "PAWL_LOG_FORMAT";
 
-/// The volumes that the bound policies need, in addition to the policies.
+/// The optional volumes that a pod needs. The volume with the policies is always added.
 #[expect(
     clippy::struct_excessive_bools,
     reason = "each is a separate volume, in any combination"
@@ -33,9 +34,9 @@ const LOG_FORMAT: &str = "PAWL_LOG_FORMAT";
 pub(super) struct Needs {
     /// Whether a policy requires the bearer token.
     pub(super) token: bool,
-    /// Whether the user requests the Unix socket.
+    /// Whether the pod requests the Unix socket.
     pub(super) socket: bool,
-    /// Whether the user requests the program `pawl`.
+    /// Whether the pod requests the `pawl` binary.
     pub(super) cli: bool,
     /// Whether a policy refers to a Secret.
     pub(super) secrets: bool,
@@ -43,17 +44,20 @@ pub(super) struct Needs {
     pub(super) api_access: bool,
 }
 
-/// Builds the container as a native sidecar: an init container with `restartPolicy: Always`, which starts before the
-/// containers behind it and ends after the application's containers.
+/// Builds the container as a native sidecar: an init container with `restartPolicy: Always`, which
+/// starts before the containers that follow it and stops after the application's containers.
 ///
-/// So after SIGTERM the application has usually ended, and the sidecar releases leases for `Efficiency`. This is why there
-/// is no liveness probe: the kubelet also sends SIGTERM to a container that fails it, while the application is still
-/// running. A sidecar whose event loop hangs ends itself without releasing.
+/// By the time the sidecar receives SIGTERM, the application has therefore usually exited, and the
+/// sidecar releases the leases of `Efficiency` policies. This is why there is no liveness probe:
+/// the kubelet also sends SIGTERM to a container that fails that probe, even though the application
+/// is still running. Instead, a sidecar whose event loop hangs terminates itself without releasing
+/// anything.
 ///
-/// The startup probe is a command in the container, because a service mesh may refuse the kubelet's connections: before
-/// its proxy runs, or because they have no certificate. Each probe starts a process, so it waits up to 8 s for the
-/// sidecar; usually one is enough, and the pod continues as soon as the sidecar is ready. After a minute the kubelet
-/// restarts the container.
+/// The startup probe runs a command in the container, because a service mesh may reject the
+/// kubelet's connections, either because its proxy is not running yet or because they have no
+/// certificate. Each probe starts a process, so the command waits up to 8 s for the sidecar. One
+/// probe is usually enough, and the pod proceeds as soon as the sidecar is ready. If the sidecar is
+/// not ready after a minute, the kubelet restarts it.
 pub(super) fn sidecar(
     config: &Config,
     settings: &Settings,
@@ -61,6 +65,7 @@ pub(super) fn sidecar(
     resources: &Resources,
 ) -> Value {
     let image = settings.image.as_ref().unwrap_or(&config.image);
+
     let mut security = json!({
         "runAsNonRoot": true,
         "readOnlyRootFilesystem": true,
@@ -72,6 +77,7 @@ pub(super) fn sidecar(
         security["runAsUser"] = user.into();
         security["runAsGroup"] = user.into();
     }
+
     json!({
         "name": SIDECAR_CONTAINER,
         "image": image,
@@ -92,11 +98,12 @@ pub(super) fn sidecar(
     })
 }
 
+/// Builds the sidecar's environment. The variables in `extra` override those of the same name.
 fn environment(further: &[EnvVar], settings: &Settings, needs: Needs) -> Vec<Value> {
     let variable = |name: &str, value: &str| json!({"name": name, "value": value});
     let mut all = vec![
-        variable(env::POLICIES, POLICIES.1),
-        variable(env::SECRETS, SECRETS.1),
+        variable(env::POLICIES, POLICIES.mount_path),
+        variable(env::SECRETS, SECRETS.mount_path),
         variable(env::LISTEN, &format!("127.0.0.1:{}", settings.port)),
         // Listens on both address families, or on the one that the pod has.
         variable(env::ADMIN, &format!("[::]:{}", settings.admin_port)),
@@ -104,6 +111,7 @@ fn environment(further: &[EnvVar], settings: &Settings, needs: Needs) -> Vec<Val
         variable(env::ON_TERM, "release"),
         variable(LOG_FORMAT, "json"),
     ];
+
     if needs.token {
         all.push(variable(env::TOKEN_FILE, TOKEN_FILE));
     }
@@ -116,8 +124,9 @@ fn environment(further: &[EnvVar], settings: &Settings, needs: Needs) -> Vec<Val
     if needs.token || needs.socket {
         all.push(variable(SHARED_FILES, "true"));
     }
-    all.retain(|ours| !further.iter().any(|one| ours["name"] == one.name));
-    all.extend(further.iter().map(|one| json!(one)));
+
+    all.retain(|builtin| !further.iter().any(|var| builtin["name"] == var.name));
+    all.extend(further.iter().map(|var| json!(var)));
     all
 }
 
@@ -135,30 +144,31 @@ fn mounts(needs: Needs) -> Vec<Value> {
     .collect()
 }
 
-/// The additions to the application's containers: variables, and volumes that they may only read.
+/// The environment variables and read-only mounts that each of the application's containers gets.
 pub(super) struct Additions {
-    /// Name and value, in order.
+    /// The name and value of each variable, in order.
     pub(super) variables: Vec<(&'static str, String)>,
-    /// The volumes with the files for the application.
+    /// The volumes that hold the token and the socket, if those are enabled.
     pub(super) volumes: Vec<volumes::Volume>,
-    /// Whether they get the program `pawl`.
+    /// Whether the containers also mount the `pawl` binary.
     pub(super) cli: bool,
 }
 
 impl Additions {
-    /// Base URL of the lock API.
+    /// Returns the base URL of the lock API.
     pub(super) fn url(&self) -> &str {
         let url = self.variables.iter().find(|(name, _)| *name == env::URL);
         url.map_or("", |(_, url)| url)
     }
 
-    /// For a sidecar that listens on `port`, with these needs.
+    /// Creates the additions for a sidecar that listens on `port` and has the given volumes.
     pub(super) fn new(port: u16, needs: Needs) -> Self {
         let mut given = Self {
             variables: vec![(env::URL, format!("http://127.0.0.1:{port}"))],
             volumes: Vec::new(),
             cli: needs.cli,
         };
+
         if needs.token {
             given
                 .variables
@@ -169,6 +179,7 @@ impl Additions {
             given.variables.push((env::SOCKET, SOCKET_FILE.to_owned()));
             given.volumes.push(SOCKET);
         }
+
         given
     }
 }

@@ -1,4 +1,4 @@
-//! Fixtures for several tests.
+//! Fixtures that the webhook's tests share.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -11,7 +11,7 @@ use super::{Annotations, Config, Defaults, Policies, PullPolicy};
 /// The namespace of all policies in the tests.
 pub(super) const NAMESPACE: &str = "bank";
 
-/// Policies in a map.
+/// A policy source that is backed by a map.
 #[derive(Default)]
 pub(super) struct KnownPolicies(BTreeMap<String, Arc<LockPolicy>>);
 
@@ -36,6 +36,8 @@ pub(super) fn policy(name: &str, backend: Value, sidecar: Value) -> Arc<LockPoli
     Arc::new(serde_json::from_value(policy).unwrap())
 }
 
+/// Returns a configuration with four policies: `jobs` (memory), `payments` (Redis with Secrets and
+/// a token), `leases` (Kubernetes) and `tree` (ZooKeeper with a Secret).
 pub(super) fn config() -> Config {
     let secret = |name: &str| json!({"name": name});
     let redis = json!({"redis": {
@@ -62,6 +64,7 @@ pub(super) fn config() -> Config {
         ),
     ];
     let named = policies.map(|policy| (policy.metadata.name.clone().unwrap(), policy));
+
     Config {
         image: "ghcr.io/pawl-dev/pawl-sidecar:1.2.3".to_owned(),
         pull_policy: PullPolicy::IfNotPresent,
@@ -71,7 +74,7 @@ pub(super) fn config() -> Config {
     }
 }
 
-/// A pod with one container that requests the policy `jobs`.
+/// Returns a pod with one container that requests the policy `jobs`.
 pub(super) fn minimal() -> Value {
     json!({
         "apiVersion": "v1",
@@ -85,7 +88,7 @@ pub(super) fn minimal() -> Value {
     })
 }
 
-/// A review of the creation of this pod.
+/// Returns the `AdmissionReview` that the API server sends when this pod is created.
 pub(super) fn review_of(pod: &Value) -> Value {
     json!({
         "apiVersion": "admission.k8s.io/v1",

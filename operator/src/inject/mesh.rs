@@ -1,11 +1,13 @@
-//! Service meshes: the sidecar's position relative to their proxy, and the ports that the proxy excludes.
+//! Support for service meshes: where the sidecar starts relative to the mesh's proxy, and which
+//! ports bypass that proxy.
 //!
-//! A mesh captures a pod's connections with rules of the kernel, and its webhook reads the excluded ports from
-//! annotations. So the lists must be complete before that webhook is called; the name of its configuration sorts after
-//! that of Pawl's.
+//! A mesh redirects a pod's connections to its proxy with kernel rules, and its webhook reads the
+//! ports to exclude from the pod's annotations. Those annotations must therefore be complete before
+//! the mesh's webhook runs. Pawl's webhook runs first because the name of its configuration sorts
+//! first.
 //!
-//! An annotation of a pod replaces the mesh's default list. Therefore each list starts with the ports that would apply
-//! without it.
+//! An annotation on a pod replaces the mesh's default list, so each list that Pawl writes starts
+//! with the ports that would have applied without it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,16 +18,18 @@ use super::pod::{Container, Pod};
 
 /// Containers that proxy the pod's traffic.
 const PROXIES: [&str; 2] = ["istio-proxy", "linkerd-proxy"];
-/// Containers that check whether the mesh's network plugin has set its rules. The meshes place them before all others.
+/// Containers that check whether the mesh's network plugin has installed its rules. The meshes
+/// place them before all others.
 const VALIDATORS: [&str; 2] = ["istio-validation", "linkerd-network-validator"];
-/// Containers that set the rules if there is no network plugin.
+/// Containers that install the rules if there is no network plugin.
 const INITIALIZERS: [&str; 2] = ["istio-init", "linkerd-init"];
 
-/// The annotations of one mesh.
+/// The names of the annotations from which a mesh reads the ports to exclude. Each value is a
+/// comma-separated list.
 struct Mesh {
-    /// Ports of the pod that incoming connections reach directly, separated by commas.
+    /// Lists the pod's ports on which incoming connections bypass the proxy.
     inbound: &'static str,
-    /// Ports of other hosts that outgoing connections reach directly.
+    /// Lists the remote ports to which outgoing connections bypass the proxy.
     outbound: &'static str,
     /// Whether pods inherit the annotations of their namespace.
     is_inherited: bool,
@@ -44,13 +48,15 @@ const MESHES: [Mesh; 2] = [
     },
 ];
 
-/// Excluded only with a warning, because pods use this port for many purposes.
+/// The default port of HTTPS. Excluding it from the mesh causes a warning, because pods use it for
+/// much more than their backend.
 pub(super) const HTTPS: u16 = 443;
 
-/// Annotations by name.
+/// The annotations of a Kubernetes object, keyed by name.
 pub type Annotations = BTreeMap<String, String>;
 
-/// The default lists in the charts of the meshes. Linkerd's contains the replication ports of Galera.
+/// Returns the ports that the meshes' Helm charts exclude by default. Linkerd excludes the
+/// replication ports of Galera.
 pub(super) fn usual_ports() -> Annotations {
     let [_, linkerd] = &MESHES;
     let names = [linkerd.inbound, linkerd.outbound];
@@ -59,24 +65,27 @@ pub(super) fn usual_ports() -> Annotations {
         .into()
 }
 
-/// Whether a mesh reads a list of ports from this annotation.
+/// Returns whether a mesh reads a list of ports from the annotation with this name.
 pub fn is_port_list(name: &str) -> bool {
     MESHES
         .iter()
         .any(|mesh| [mesh.inbound, mesh.outbound].contains(&name))
 }
 
-/// Ports that the meshes must exclude.
+/// The ports whose connections must bypass the mesh.
 pub(super) struct Exempt {
-    /// Ports of the pod.
+    /// The pod's own ports.
     pub(super) inbound: BTreeSet<u16>,
-    /// Ports of other hosts.
+    /// The ports of other hosts.
     pub(super) outbound: BTreeSet<u16>,
 }
 
-/// The annotations to change, with their new values. `defaults` are the lists that apply without an annotation, and
-/// `namespace` the annotations of the pod's namespace. If these are unknown, lists that the pod may inherit are not
-/// changed, because an annotation would replace them.
+/// Returns the annotations that must change so that the meshes exclude the given ports, with their
+/// new values.
+///
+/// `defaults` holds the lists that apply without an annotation, and `namespace` the annotations of
+/// the pod's namespace. If the latter are unknown, a list that the pod might inherit is left alone,
+/// because an annotation on the pod would replace it.
 pub(super) fn lists(
     pod: Pod<'_>,
     exempt: &Exempt,
@@ -101,6 +110,7 @@ pub(super) fn lists(
             } else {
                 None
             };
+
             let there = own.or(inherited.or_else(|| defaults.get(name)).map(String::as_str));
             let list = extended(there.unwrap_or_default(), ports);
             if !ports.is_empty() && own != Some(list.as_str()) {
@@ -108,10 +118,12 @@ pub(super) fn lists(
             }
         }
     }
+
     changed
 }
 
-/// The list with the missing ports added.
+/// Appends the ports that a comma-separated list does not cover yet. An entry of the list is a
+/// port, a range such as `80-90`, or `*`.
 fn extended(list: &str, ports: &BTreeSet<u16>) -> String {
     let has = |port: u16| {
         list.split(',').map(str::trim).any(|entry| {
@@ -124,11 +136,13 @@ fn extended(list: &str, ports: &BTreeSet<u16>) -> String {
             entry == "*" || range.is_some_and(|(first, last)| (first..=last).contains(&port))
         })
     };
+
     let lacking = ports.iter().filter(|port| !has(**port));
     let mut entries: Vec<String> = lacking.map(ToString::to_string).collect();
     if entries.is_empty() {
         return list.to_owned();
     }
+
     let kept = list.trim().trim_end_matches(',');
     if !kept.is_empty() {
         entries.insert(0, kept.to_owned());
@@ -136,12 +150,15 @@ fn extended(list: &str, ports: &BTreeSet<u16>) -> String {
     entries.join(",")
 }
 
-/// The ports of a policy's backend. Sentinels and clusters report further servers, which are assumed to use the default
-/// port of Redis.
+/// Returns the ports on which the sidecar connects to a policy's backend.
+///
+/// Sentinels announce the Redis servers only at runtime, so those are assumed to use the default
+/// port. For a cluster, only the ports of the configured nodes are known.
 pub(super) fn backend_ports(policy: &LockPolicy) -> BTreeSet<u16> {
     let Some(backend) = policy.spec.backend.chosen() else {
         return BTreeSet::new();
     };
+
     let default = default_port(backend.kind());
     let ports = |addresses: &[&str]| {
         addresses
@@ -149,6 +166,7 @@ pub(super) fn backend_ports(policy: &LockPolicy) -> BTreeSet<u16> {
             .map(|address| port(address, default))
             .collect()
     };
+
     match backend {
         Chosen::Redis(redis) => match redis.topology() {
             Some(RedisTopology::Standalone(url)) => ports(&[url]),
@@ -192,7 +210,7 @@ const fn default_port(backend: BackendKind) -> u16 {
     }
 }
 
-/// The port of `host:port` or `scheme://user@host:port/path`.
+/// Extracts the port from `host:port` or `scheme://user@host:port/path`.
 fn port(address: &str, default: u16) -> u16 {
     let authority = address.split_once("://").map_or(address, |(_, rest)| rest);
     let authority = authority.split('/').next().unwrap_or_default();
@@ -200,20 +218,24 @@ fn port(address: &str, default: u16) -> u16 {
     port.and_then(|port| port.parse().ok()).unwrap_or(default)
 }
 
-/// Whether the container belongs to a mesh. It uses no locks, so it needs neither variables nor the token.
+/// Returns whether the container belongs to a mesh. Such a container takes no locks, so it needs
+/// neither Pawl's variables nor the token.
 pub(super) fn is_of_mesh(container: Container<'_>) -> bool {
     is_mesh_container(container.name())
 }
 
-/// See [`is_of_mesh`].
+/// Returns whether this is the name of a container that Istio or Linkerd injects.
 pub fn is_mesh_container(name: &str) -> bool {
     let known = [PROXIES, VALIDATORS, INITIALIZERS];
     known.iter().flatten().any(|known| *known == name)
 }
 
-/// The sidecar's index among the init containers: directly behind a mesh's proxy that is a native sidecar, because
-/// native sidecars end in reverse order and the last releases need the proxy; else before every container that may use
-/// locks.
+/// Returns the index at which the sidecar is inserted into the init containers.
+///
+/// If the mesh's proxy is a native sidecar, Pawl's sidecar goes directly after it, because native
+/// sidecars stop in reverse order and the final releases need the proxy. If there is no such proxy,
+/// or a container that may take locks precedes it, the sidecar goes before every container that may
+/// take locks.
 pub(super) fn place(pod: Pod<'_>) -> usize {
     match proxy_behind(pod, 0) {
         Some(proxy) if proxy.between.is_empty() => proxy.index + 1,
@@ -224,18 +246,19 @@ pub(super) fn place(pod: Pod<'_>) -> usize {
     }
 }
 
-/// A mesh's proxy that is a native sidecar, and that starts after Pawl's sidecar and therefore ends before it.
+/// A mesh proxy that runs as a native sidecar and starts after Pawl's sidecar, which means that it
+/// stops first.
 #[derive(PartialEq, Eq, Debug)]
 pub(super) struct LaterProxy {
-    /// Its index.
+    /// The proxy's index among the init containers.
     pub(super) index: usize,
-    /// Containers before the proxy that may use locks. Pawl's sidecar cannot be moved behind the proxy, because they
-    /// need it.
+    /// The names of the containers between the sidecar and the proxy that may take locks. If there
+    /// are any, the sidecar cannot move after the proxy, because they depend on it.
     pub(super) between: Vec<String>,
 }
 
 impl LaterProxy {
-    /// The warning for the user who creates the pod.
+    /// Returns the warning for the user who creates the pod.
     pub(super) fn warning(&self) -> String {
         format!(
             "spec.initContainers[{}]: this proxy starts after {} and ends before the sidecar, so leases that are held when the pod ends remain until they expire; configure the mesh to start its proxy first, or release before the end",
@@ -245,13 +268,15 @@ impl LaterProxy {
     }
 }
 
-/// The last native proxy among the init containers from index `from`.
+/// Finds the last proxy that runs as a native sidecar, searching the init containers from index
+/// `from`.
 pub(super) fn proxy_behind(pod: Pod<'_>, from: usize) -> Option<LaterProxy> {
     let later: Vec<Container<'_>> = pod.init_containers().skip(from).collect();
     let is_proxy = |one: &Container<'_>| {
         PROXIES.contains(&one.name()) && one.value["restartPolicy"] == "Always"
     };
     let at = later.iter().rposition(is_proxy)?;
+
     let between = later[..at].iter().filter(|one| !is_of_mesh(**one));
     Some(LaterProxy {
         index: from + at,

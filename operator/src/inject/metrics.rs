@@ -2,17 +2,18 @@
 
 use prometheus::{IntCounterVec, Opts, Registry};
 
-/// The number of reviews by result.
+/// The name of the counter of admission reviews, which has the label `result`.
 pub const METRIC: &str = "pawl_operator_admissions_total";
 
-/// The result of a review, as in the label `result`.
+/// The outcome of a review, as reported in the metric's `result` label.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Outcome {
     /// The pod was changed.
     Patched,
     /// The pod needed no change.
     Unchanged,
-    /// The review did not concern the webhook: the pod has no label, or is not being created.
+    /// The review did not concern the webhook, because the pod lacks the label or is not being
+    /// created.
     Skipped,
     /// The pod was refused.
     Denied,
@@ -29,7 +30,7 @@ impl Outcome {
         Self::Invalid,
     ];
 
-    /// The value of the label.
+    /// Returns the value of the `result` label.
     pub const fn as_str(self) -> &'static str {
         match self {
             Self::Patched => "patched",
@@ -41,7 +42,7 @@ impl Outcome {
     }
 }
 
-/// The counters.
+/// Counts reviews by their outcome.
 #[derive(Clone, Debug)]
 pub(super) struct Metrics(IntCounterVec);
 
@@ -49,9 +50,12 @@ impl Metrics {
     pub(super) fn register(registry: &Registry) -> prometheus::Result<Self> {
         let help = "Pods that were reviewed by the webhook.";
         let counter = IntCounterVec::new(Opts::new(METRIC, help), &["result"])?;
+
+        // Create every series up front, so that it is exported as 0 before the first review.
         for outcome in Outcome::ALL {
             counter.with_label_values(&[outcome.as_str()]);
         }
+
         pawl_kit::metrics::register(registry, counter).map(Self)
     }
 

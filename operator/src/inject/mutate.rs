@@ -1,4 +1,4 @@
-//! Decides what to add to a pod.
+//! Validates a pod and computes the JSON patch that injects the sidecar.
 
 use std::sync::Arc;
 
@@ -22,30 +22,32 @@ use super::{
     container::{self, Additions, Needs},
     mesh::{self, Exempt},
     no_proxy,
-    pod::{Container, LISTS, Pod},
+    pod::{Container, INIT_CONTAINERS, Pod},
     refusal::{Refusal, shown},
     volumes,
 };
 
-/// The outcome for an accepted pod.
+/// The patch and the warnings for a pod that is admitted.
 #[derive(Clone, PartialEq, Debug)]
 pub(super) struct Mutation {
-    /// Additions, extended lists, and possibly a move of Pawl's own container. Empty if the pod needs no change.
+    /// Adds fields, extends lists, and possibly moves the sidecar. It is empty if the pod needs no
+    /// change.
     pub(super) patch: Patch,
     /// Warnings for the user, one sentence each.
     pub(super) warnings: Vec<String>,
 }
 
-/// Decides about a pod that requests a sidecar.
+/// Computes the mutation for a pod that requests a sidecar.
 ///
 /// # Errors
-/// All reasons to refuse the pod, at least one.
+/// Returns every reason to refuse the pod. The list is never empty.
 pub(super) async fn mutate(
     config: &Config,
     namespace: &str,
     pod: &Value,
 ) -> Result<Mutation, Vec<Refusal>> {
     let pod = Pod::try_new(pod).map_err(|refusal| vec![refusal])?;
+
     let mut refusals = Vec::new();
     let settings = annotations::read(pod, &mut refusals);
     let sidecar = pod.sidecar();
@@ -53,9 +55,11 @@ pub(super) async fn mutate(
     if !refusals.is_empty() {
         return Err(refusals);
     }
+
     if let Some(sidecar) = sidecar {
         return Ok(complete(pod, sidecar, &settings));
     }
+
     let policies = find(config, namespace, &settings.policies);
     let (policies, inherited) = join(policies, config.policies.annotations(namespace)).await;
     Ok(inject(
@@ -67,7 +71,8 @@ pub(super) async fn mutate(
     ))
 }
 
-/// Adds the sidecar. `inherited` are the annotations of the pod's namespace.
+/// Injects the sidecar into a pod that has none yet. `inherited` holds the annotations of the pod's
+/// namespace, if they are known.
 fn inject(
     config: &Config,
     pod: Pod<'_>,
@@ -77,6 +82,7 @@ fn inject(
 ) -> Mutation {
     let mut builder = PatchBuilder::default();
     let mut warnings = warnings(pod);
+
     let secrets = volumes::secrets(policies);
     let backend = |policy: &Arc<LockPolicy>| policy.spec.backend.chosen().map(Chosen::kind);
     let needs = Needs {
@@ -89,14 +95,17 @@ fn inject(
             .any(|policy| backend(policy) == Some(BackendKind::Kubernetes)),
     };
     warnings.extend(builder.for_application(pod, &Additions::new(settings.port, needs)));
+
     let defaults = &config.defaults;
     let resources = amounts::choose(settings.resources.as_ref(), policies, &defaults.resources);
     let sidecar = container::sidecar(config, settings, needs, &resources);
     warnings.extend(amounts::lost_guarantee(pod, &resources));
+
     let place = mesh::place(pod);
-    let existing = &pod.spec()[LISTS[0]];
-    builder.at(place, &["spec", LISTS[0]], existing, vec![sidecar]);
+    let existing = &pod.spec()[INIT_CONTAINERS];
+    builder.at(place, &["spec", INIT_CONTAINERS], existing, vec![sidecar]);
     warnings.extend(mesh::proxy_behind(pod, place).map(|proxy| proxy.warning()));
+
     let exempt = exempt(settings, defaults.bypass_mesh, policies);
     if exempt.outbound.contains(&mesh::HTTPS) {
         warnings.push(format!(
@@ -108,6 +117,7 @@ fn inject(
         let existing = pod.annotations().and_then(|all| all.get(name));
         builder.set(&["metadata", "annotations", name], existing, list.into());
     }
+
     let volumes = [
         Some(volumes::policies(&settings.policies)),
         secrets,
@@ -118,32 +128,40 @@ fn inject(
     ];
     let volumes = volumes.into_iter().flatten().collect();
     builder.last(&["spec", "volumes"], &pod.spec()["volumes"], volumes);
+
     let existing = &pod.spec()["imagePullSecrets"];
     let lacking = pull_secrets(existing, &defaults.pull_secrets);
     builder.last(&["spec", "imagePullSecrets"], existing, lacking);
-    // The pod has annotations, because it names its policies.
+
+    // The `annotations` object always exists, because the pod names its policies there.
     let version = config.version.as_str();
     builder.add(&["metadata", "annotations", INJECTED], version.into());
+
     let patch = Patch(builder.0);
     Mutation { patch, warnings }
 }
 
-/// Completes a pod that has its sidecar, after other webhooks have added containers.
+/// Updates a pod that already has its sidecar, to cover containers that other webhooks have added
+/// since.
 fn complete(pod: Pod<'_>, sidecar: Container<'_>, settings: &Settings) -> Mutation {
     let mut builder = PatchBuilder::default();
     let mut warnings = warnings(pod);
-    // The existing volumes decide, not the current policies, because volumes cannot be added later.
+
+    // The additions follow the pod's existing volumes instead of the current policies, because
+    // volumes cannot be added later.
     warnings.extend(builder.for_application(pod, &as_made(pod, sidecar, settings)));
+
     match mesh::proxy_behind(pod, sidecar.index + 1) {
         Some(proxy) if proxy.between.is_empty() => builder.move_sidecar(sidecar, proxy.index),
         Some(proxy) => warnings.push(proxy.warning()),
         None => {}
     }
+
     let patch = Patch(builder.0);
     Mutation { patch, warnings }
 }
 
-/// The Secrets for the sidecar's image that are not among the existing ones.
+/// Returns an `imagePullSecrets` entry for each of `names` that `existing` does not list yet.
 fn pull_secrets(existing: &Value, names: &[String]) -> Vec<Value> {
     let is_there = |name: &&String| {
         let mut existing = existing.as_array().into_iter().flatten();
@@ -153,20 +171,24 @@ fn pull_secrets(existing: &Value, names: &[String]) -> Vec<Value> {
     lacking.map(|name| json!({"name": name})).collect()
 }
 
-/// Clients without a certificate of the mesh use the admin port: the operator and Prometheus.
+/// Returns the ports that must bypass the mesh. The admin port always does, because its clients,
+/// the operator and Prometheus, have no mesh certificate.
 fn exempt(settings: &Settings, default: bool, policies: &[Arc<LockPolicy>]) -> Exempt {
     let backends = policies
         .iter()
         .flat_map(|policy| mesh::backend_ports(policy));
     let is_bypassed = settings.bypass_mesh.unwrap_or(default);
+
     Exempt {
         inbound: [settings.admin_port].into(),
         outbound: backends.filter(|_| is_bypassed).collect(),
     }
 }
 
-/// Returns all policies, or a refusal for each missing one, because the volumes that it needs could not be mounted
-/// later. Controllers such as a ReplicaSet retry soon.
+/// Looks up all policies of a pod, or returns a refusal for each one that is missing.
+///
+/// The pod cannot be admitted without a policy, because the volumes that the policy needs could not
+/// be mounted later. Controllers such as a ReplicaSet retry soon.
 async fn find(
     config: &Config,
     namespace: &str,
@@ -177,6 +199,7 @@ async fn find(
     if found.iter().all(Option::is_some) {
         return Ok(found.into_iter().flatten().collect());
     }
+
     let missing = names.iter().zip(found).filter(|(_, found)| found.is_none());
     let refusals = missing.map(|(name, _)| {
         let name = shown(name);
@@ -187,19 +210,23 @@ async fn find(
     Err(refusals.collect())
 }
 
+/// Reconstructs the application's additions from a sidecar that was injected earlier.
 fn as_made(pod: Pod<'_>, sidecar: Container<'_>, settings: &Settings) -> Additions {
-    let has = |volume: volumes::Volume| pod.volumes().iter().any(|v| v["name"] == volume.0);
+    let has = |volume: volumes::Volume| pod.volumes().iter().any(|v| v["name"] == volume.name);
     let needs = Needs {
         token: sidecar.variable(env::TOKEN_FILE).is_some() && has(volumes::TOKEN),
         socket: sidecar.variable(env::SOCKET).is_some() && has(volumes::SOCKET),
         cli: sidecar.variable(env::COPY_CLI).is_some() && has(volumes::CLI),
         ..Needs::default()
     };
+
     let listen = sidecar.variable(env::LISTEN);
     let port = listen.and_then(|address| address.rsplit(':').next()?.parse().ok());
     Additions::new(port.unwrap_or(settings.port), needs)
 }
 
+/// Returns a warning for each setting that makes the sidecar's process visible to other containers
+/// or to the node.
 fn warnings(pod: Pod<'_>) -> Vec<String> {
     ["shareProcessNamespace", "hostPID"]
         .into_iter()
@@ -221,25 +248,29 @@ impl PatchBuilder {
             .push(PatchOperation::Add(AddOperation { path, value }));
     }
 
-    /// Sets a member, or replaces the existing value.
+    /// Adds an object member, or replaces its value if it already exists.
     fn set(&mut self, path: &[&str], existing: Option<&Value>, value: Value) {
         if existing.is_none() {
             return self.add(path, value);
         }
+
         let path = PointerBuf::from_tokens(path.iter().copied());
         let replace = ReplaceOperation { path, value };
         self.0.push(PatchOperation::Replace(replace));
     }
 
-    /// Moves Pawl's container behind the one at `index`.
+    /// Moves the sidecar directly after the later init container that is currently at `index`.
     fn move_sidecar(&mut self, sidecar: Container<'_>, index: usize) {
-        let at = |index: usize| PointerBuf::from_tokens(["spec", LISTS[0], &index.to_string()]);
-        let (from, path) = (at(sidecar.index), at(index));
+        let pointer =
+            |index: usize| PointerBuf::from_tokens(["spec", INIT_CONTAINERS, &index.to_string()]);
+        let from = pointer(sidecar.index);
+        let path = pointer(index);
+
         self.0
             .push(PatchOperation::Move(MoveOperation { from, path }));
     }
 
-    /// Inserts items before the one at `index`, in their order.
+    /// Inserts `items` at `index`, preserving their order. Creates the list if it does not exist.
     fn at(&mut self, index: usize, list: &[&str], existing: &Value, items: Vec<Value>) {
         if existing.is_array() {
             let index = index.to_string();
@@ -252,7 +283,7 @@ impl PatchBuilder {
         }
     }
 
-    /// Appends items to the existing ones.
+    /// Appends `items` to a list. Creates the list if it does not exist.
     fn last(&mut self, list: &[&str], existing: &Value, items: Vec<Value>) {
         if existing.is_array() {
             let at = [list, &["-"]].concat();
@@ -264,37 +295,58 @@ impl PatchBuilder {
         }
     }
 
-    /// Adds the missing variables and mounts to containers, and returns warnings. Runs before the sidecar is inserted,
-    /// because that shifts the init containers.
+    /// Adds the missing variables and mounts to the application's containers, and returns warnings.
+    ///
+    /// This must be called before the sidecar is inserted, because that shifts the indexes of the
+    /// init containers.
     fn for_application(&mut self, pod: Pod<'_>, additions: &Additions) -> Vec<String> {
         let mut warnings = Vec::new();
-        let is_application =
-            |one: &Container<'_>| !one.is_named_as_ours() && !mesh::is_of_mesh(*one);
+        let is_application = |container: &Container<'_>| {
+            !container.is_named_as_ours() && !mesh::is_of_mesh(*container)
+        };
+
         for container in pod.containers().filter(is_application) {
             let index = container.index.to_string();
-            let at = |field| ["spec", container.list, &index, field];
-            let change = no_proxy::change(container, additions.url());
-            warnings.extend(change.warning);
-            // Uses indexes, so it runs before anything is inserted.
-            for (place, list) in change.extended {
-                let existing = container.env()[place].get("value");
-                let place = place.to_string();
-                let value = [&at("env")[..], &[place.as_str(), "value"]].concat();
-                self.set(&value, existing, list.into());
+            let path = |field| ["spec", container.list, &index, field];
+
+            // The proxy update refers to variables by index, so it comes before any insertion.
+            let update = no_proxy::change(container, additions.url());
+            warnings.extend(update.warning);
+            for (position, list) in update.extended {
+                let existing = container.env()[position].get("value");
+                let position = position.to_string();
+                let value_path = [&path("env")[..], &[position.as_str(), "value"]].concat();
+                self.set(&value_path, existing, list.into());
             }
-            self.last(&at("env"), &container.value["env"], change.added);
-            let has = |name: &str| container.env().iter().any(|v| v["name"] == name);
-            let lacking = additions.variables.iter().filter(|(name, _)| !has(name));
-            // Inserted first, so that the user's own variables can refer to them: $(PAWL_URL).
-            let variables = lacking.map(|(name, value)| json!({"name": name, "value": value}));
-            self.at(0, &at("env"), &container.value["env"], variables.collect());
-            let has = |path: &str| container.mounts().iter().any(|m| m["mountPath"] == path);
-            let lacking = additions.volumes.iter().filter(|volume| !has(volume.1));
-            let program = cli::lacking_mount(pod, container).filter(|_| additions.cli);
-            let mounts = lacking.map(|volume| volume.mount(true)).chain(program);
+            self.last(&path("env"), &container.value["env"], update.added);
+
+            // Pawl's variables go first, so that the user's own can refer to them, as in
+            // `$(PAWL_URL)`.
+            let has_variable = |name: &str| container.env().iter().any(|v| v["name"] == name);
+            let missing = additions
+                .variables
+                .iter()
+                .filter(|(name, _)| !has_variable(name));
+            let variables = missing.map(|(name, value)| json!({"name": name, "value": value}));
+            self.at(
+                0,
+                &path("env"),
+                &container.value["env"],
+                variables.collect(),
+            );
+
+            let has_mount =
+                |target: &str| container.mounts().iter().any(|m| m["mountPath"] == target);
+            let missing = additions
+                .volumes
+                .iter()
+                .filter(|volume| !has_mount(volume.mount_path));
+            let cli_mount = cli::lacking_mount(pod, container).filter(|_| additions.cli);
+            let mounts = missing.map(|volume| volume.mount(true)).chain(cli_mount);
             let existing = &container.value["volumeMounts"];
-            self.last(&at("volumeMounts"), existing, mounts.collect());
+            self.last(&path("volumeMounts"), existing, mounts.collect());
         }
+
         warnings
     }
 }

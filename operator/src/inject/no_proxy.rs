@@ -1,30 +1,32 @@
 //! Excludes the lock API from the container's HTTP proxy.
 //!
-//! Most HTTP clients send all requests to the proxy that their environment names, even those for `127.0.0.1`, unless
-//! `NO_PROXY` lists the host. Such a request never reaches the sidecar.
+//! Most HTTP clients send every request to the proxy that is configured in their environment, even
+//! requests for `127.0.0.1`, unless `NO_PROXY` lists the host. Such a request would never reach the
+//! sidecar.
 
 use pawl_crds::names::env;
 use serde_json::{Value, json};
 
 use super::pod::Container;
 
-/// Both spellings, because clients differ in which one they read.
+/// Both spellings of the variable are set, because clients differ in which one they read.
 const SPELLINGS: [&str; 2] = ["NO_PROXY", "no_proxy"];
-/// Variables that name a proxy, in lower case.
+/// The variables that configure a proxy, in lower case.
 const PROXIES: [&str; 3] = ["http_proxy", "https_proxy", "all_proxy"];
 
-/// The changes of a container's variables.
+/// The changes that make a container's requests to the lock API bypass its proxy.
 #[derive(Clone, PartialEq, Debug, Default)]
 pub(super) struct Change {
-    /// Extended values, by the variable's index.
+    /// The index and the new value of each existing variable that has to be extended.
     pub(super) extended: Vec<(usize, String)>,
-    /// Added variables. They come after the others, because their values may refer to them.
+    /// The variables to add. They go after the existing ones, because their values may refer to
+    /// those.
     pub(super) added: Vec<Value>,
-    /// A warning for the user.
+    /// A warning for the user, if the container's proxy settings cannot be updated safely.
     pub(super) warning: Option<String>,
 }
 
-/// A variable with a list of hosts.
+/// A `NO_PROXY` or `no_proxy` variable of a container.
 struct List<'a> {
     index: usize,
     name: &'a str,
@@ -32,13 +34,16 @@ struct List<'a> {
     value: Option<&'a str>,
 }
 
-/// Adds the host of the lock API to both spellings, in addition to the hosts that either of them lists.
+/// Computes the update that makes both `NO_PROXY` and `no_proxy` list the host of the lock API, as
+/// well as every host that either of them lists already.
 ///
-/// A container without a proxy is not changed, because its image may have a list of its own, which a variable would
-/// replace. A list that cannot be read here is not changed either, and a warning names the remedy.
+/// A container without proxy variables is left unchanged, because its image may define a list of
+/// its own, which a new variable would replace. A list whose value the webhook cannot read is also
+/// left unchanged, and a warning tells the user what to do.
 ///
-/// The variables that `envFrom` imports are not known here. A warning about each import would hide the useful ones, so
-/// there is one only if the container sets one of these variables, or if the name of the imported object contains `proxy`.
+/// The webhook cannot see the variables that `envFrom` imports. Warning about every import would
+/// drown out the useful warnings, so it warns only if the container sets a proxy variable itself,
+/// or if the name of the imported object contains `proxy`.
 pub(super) fn change(container: Container<'_>, url: &str) -> Change {
     let host = host(container.variable(env::URL).unwrap_or(url));
     let lists = lists(container);
@@ -48,7 +53,9 @@ pub(super) fn change(container: Container<'_>, url: &str) -> Change {
         .into_iter()
         .filter(|name| !lists.iter().any(|list| list.name == *name))
         .collect();
-    // An explicit variable takes precedence over imported ones.
+
+    // Explicit variables take precedence over imported ones, so imports only matter if one of the
+    // two spellings is missing.
     let is_imported = !lacking.is_empty()
         && (names_proxy && !imports.is_empty()
             || imports
@@ -66,6 +73,7 @@ pub(super) fn change(container: Container<'_>, url: &str) -> Change {
     if !names_proxy {
         return Change::default();
     }
+
     let mut union: Vec<&str> = Vec::new();
     let named = lists.iter().filter_map(|list| list.value);
     for entry in named.flat_map(entries).chain(entries(host)) {
@@ -74,11 +82,13 @@ pub(super) fn change(container: Container<'_>, url: &str) -> Change {
         }
     }
     let value = union.join(",");
+
     let is_full = |list: &List<'_>| {
         let there: Vec<&str> = list.value.into_iter().flat_map(entries).collect();
         union.iter().all(|entry| there.contains(entry))
     };
     let short = lists.iter().filter(|list| !is_full(list));
+
     Change {
         extended: short.map(|list| (list.index, value.clone())).collect(),
         added: lacking
@@ -115,10 +125,11 @@ fn entries(list: &str) -> impl Iterator<Item = &str> {
         .filter(|entry| !entry.is_empty())
 }
 
-/// The host of a URL, without brackets.
+/// Returns the host of a URL, without the brackets around an IPv6 address.
 fn host(url: &str) -> &str {
     let rest = url.split_once("://").map_or(url, |(_, rest)| rest);
     let authority = rest.split('/').next().unwrap_or_default();
+
     let bracketed = authority
         .strip_prefix('[')
         .and_then(|rest| rest.split_once(']'));

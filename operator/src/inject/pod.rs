@@ -1,4 +1,4 @@
-//! Read access to a pod as raw JSON.
+//! Read-only views of a pod and its containers as raw JSON.
 
 use serde_json::{Map, Value};
 
@@ -6,61 +6,68 @@ use pawl_crds::names::{SIDECAR_CONTAINER, annotations, labels};
 
 use super::refusal::Refusal;
 
-/// The pod's lists of containers, in the order in which they start.
-pub(super) const LISTS: [&str; 2] = ["initContainers", "containers"];
+/// The field of a pod's spec that lists its init containers.
+pub(super) const INIT_CONTAINERS: &str = "initContainers";
+/// The fields of a pod's spec that list containers, in the order in which those start.
+pub(super) const LISTS: [&str; 2] = [INIT_CONTAINERS, "containers"];
 
-/// A pod whose structure was checked: every field that is read here is an object, a list, or absent, as it should be.
+/// A pod whose structure has been validated: every object or list that the webhook reads either has
+/// the expected JSON type or is absent.
 #[derive(Clone, Copy)]
 pub(super) struct Pod<'a>(&'a Value);
 
-/// A container and its position.
+/// A container and its position in the pod.
 #[derive(Clone, Copy)]
 pub(super) struct Container<'a> {
-    /// `initContainers` or `containers`.
+    /// The list that contains it: `initContainers` or `containers`.
     pub(super) list: &'static str,
     /// The index in that list.
     pub(super) index: usize,
-    /// The container.
+    /// The container's JSON object.
     pub(super) value: &'a Value,
 }
 
 impl<'a> Pod<'a> {
-    /// Checks the structure of the pod.
+    /// Validates the structure of the pod.
     ///
     /// # Errors
-    /// The field that has the wrong type.
+    /// Returns a refusal that names the first field with an unexpected type.
     pub(super) fn try_new(value: &'a Value) -> Result<Self, Refusal> {
-        let wrong = |at: String, what| Refusal::new(at, format!("is not {what}"), "send a pod");
-        let object = |at: &str, value: &Value| {
+        let type_error =
+            |path: String, expected| Refusal::new(path, format!("is not {expected}"), "send a pod");
+        let check_object = |path: &str, value: &Value| {
             if value.is_object() || value.is_null() {
                 Ok(())
             } else {
-                Err(wrong(at.to_owned(), "an object"))
+                Err(type_error(path.to_owned(), "an object"))
             }
         };
-        if !value["spec"].is_object() {
-            return Err(wrong("spec".to_owned(), "an object"));
-        }
-        object("metadata", &value["metadata"])?;
-        object("metadata.labels", &value["metadata"]["labels"])?;
-        object("metadata.annotations", &value["metadata"]["annotations"])?;
-        let objects = |at: String, list: &Value| match list {
+        let check_list = |path: String, list: &Value| match list {
             Value::Null => Ok(()),
             Value::Array(items) if items.iter().all(Value::is_object) => Ok(()),
-            _ => Err(wrong(at, "a list of objects")),
+            _ => Err(type_error(path, "a list of objects")),
         };
+
+        if !value["spec"].is_object() {
+            return Err(type_error("spec".to_owned(), "an object"));
+        }
+        check_object("metadata", &value["metadata"])?;
+        check_object("metadata.labels", &value["metadata"]["labels"])?;
+        check_object("metadata.annotations", &value["metadata"]["annotations"])?;
+
         for list in ["volumes", "imagePullSecrets"] {
-            objects(format!("spec.{list}"), &value["spec"][list])?;
+            check_list(format!("spec.{list}"), &value["spec"][list])?;
         }
         for list in LISTS {
-            objects(format!("spec.{list}"), &value["spec"][list])?;
+            check_list(format!("spec.{list}"), &value["spec"][list])?;
             for (index, container) in items(&value["spec"][list]).iter().enumerate() {
                 for field in ["env", "envFrom", "ports", "volumeMounts"] {
-                    let at = format!("spec.{list}[{index}].{field}");
-                    objects(at, &container[field])?;
+                    let path = format!("spec.{list}[{index}].{field}");
+                    check_list(path, &container[field])?;
                 }
             }
         }
+
         Ok(Self(value))
     }
 
@@ -76,19 +83,20 @@ impl<'a> Pod<'a> {
         items(&self.spec()["volumes"])
     }
 
-    /// Whether the pod's label requests a sidecar.
+    /// Returns whether the pod has the label that requests a sidecar.
     pub(super) fn is_labelled(value: &Value) -> bool {
         value["metadata"]["labels"][labels::INJECT] == "true"
     }
 
-    /// All containers, including Pawl's sidecar.
+    /// Returns all containers, including init containers and Pawl's sidecar.
     pub(super) fn containers(self) -> impl Iterator<Item = Container<'a>> {
         LISTS.into_iter().flat_map(move |list| self.of_list(list))
     }
 
-    /// The init containers, in the order in which they start; native sidecars end in the reverse order.
+    /// Returns the init containers in the order in which they start. Native sidecars stop in the
+    /// reverse order.
     pub(super) fn init_containers(self) -> impl Iterator<Item = Container<'a>> {
-        self.of_list(LISTS[0])
+        self.of_list(INIT_CONTAINERS)
     }
 
     fn of_list(self, list: &'static str) -> impl Iterator<Item = Container<'a>> {
@@ -96,15 +104,16 @@ impl<'a> Pod<'a> {
         containers.map(move |(index, value)| Container { list, index, value })
     }
 
-    /// The sidecar that an earlier review has added.
+    /// Returns the sidecar that an earlier review injected, if there is one.
     pub(super) fn sidecar(self) -> Option<Container<'a>> {
-        let marked = self
+        let is_marked_injected = self
             .annotations()
             .is_some_and(|all| all.get(annotations::INJECTED).is_some_and(Value::is_string));
+
         self.containers().find(|container| {
-            marked
+            is_marked_injected
                 && container.is_named_as_ours()
-                && container.list == LISTS[0]
+                && container.list == INIT_CONTAINERS
                 && container.value["restartPolicy"] == "Always"
         })
     }
@@ -128,16 +137,16 @@ impl<'a> Container<'a> {
         items(&self.value["env"])
     }
 
-    /// Names of the ConfigMaps and Secrets that further variables are imported from.
+    /// Returns the names of the ConfigMaps and Secrets from which `envFrom` imports variables.
     pub(super) fn imports(self) -> Vec<&'a str> {
-        let sources = items(&self.value["envFrom"]).iter();
-        sources
+        items(&self.value["envFrom"])
+            .iter()
             .flat_map(|source| [&source["configMapRef"], &source["secretRef"]])
             .filter_map(|reference| reference["name"].as_str())
             .collect()
     }
 
-    /// The value of an environment variable, if it is given explicitly.
+    /// Returns the value of an environment variable, if the container sets it to a literal.
     pub(super) fn variable(self, name: &str) -> Option<&'a str> {
         let found = self.env().iter().find(|variable| variable["name"] == name);
         found?["value"].as_str()
@@ -151,12 +160,13 @@ impl<'a> Container<'a> {
         items(&self.value["ports"])
     }
 
-    /// The position, as text for messages.
+    /// Returns the container's path for use in messages, such as `spec.containers[0]`.
     pub(super) fn path(self) -> String {
         format!("spec.{}[{}]", self.list, self.index)
     }
 }
 
+/// Returns the items of a JSON array, or an empty slice for any other value.
 fn items(list: &Value) -> &[Value] {
     list.as_array().map_or(&[], Vec::as_slice)
 }
@@ -169,7 +179,7 @@ mod tests {
 
     #[test]
     fn a_field_of_the_wrong_type_is_named() {
-        for (pod, at) in [
+        for (pod, expected_prefix) in [
             (json!({}), "spec: "),
             (json!({"spec": []}), "spec: "),
             (json!({"spec": {}, "metadata": 1}), "metadata: "),
@@ -188,8 +198,9 @@ mod tests {
             ),
         ] {
             let refusal = Pod::try_new(&pod).err().unwrap().to_string();
-            assert!(refusal.starts_with(at), "{refusal}");
+            assert!(refusal.starts_with(expected_prefix), "{refusal}");
         }
+
         let pod = json!({"spec": {"initContainers": null, "volumes": []}, "metadata": null});
         assert!(Pod::try_new(&pod).is_ok());
     }

@@ -2,9 +2,9 @@
 
 use std::fmt::Display;
 
-/// Maximum length of a user's text in a refusal, in characters.
+/// The maximum number of characters of user input that a refusal quotes.
 const MAX_SHOWN: usize = 64;
-/// Maximum number of reasons in one answer.
+/// The maximum number of reasons in one response.
 const MAX_REASONS: usize = 20;
 
 /// One reason to refuse a pod.
@@ -17,7 +17,8 @@ pub struct Refusal {
 }
 
 impl Refusal {
-    /// `at` is the annotation or field, `problem` its fault, and `remedy` the solution.
+    /// Creates a refusal. `location` is the offending annotation or field, `problem` says what is
+    /// wrong with it, and `remedy` how to fix it.
     pub(super) fn new(at: impl Display, problem: impl Display, remedy: impl Display) -> Self {
         Self {
             at: at.to_string(),
@@ -27,7 +28,7 @@ impl Refusal {
     }
 }
 
-/// All reasons as one message for the user.
+/// Joins the refusals into one message for the user, listing at most [`MAX_REASONS`] of them.
 pub(super) fn joined(refusals: &[Refusal]) -> String {
     let mut told: Vec<String> = refusals
         .iter()
@@ -37,10 +38,11 @@ pub(super) fn joined(refusals: &[Refusal]) -> String {
     if refusals.len() > MAX_REASONS {
         told.push(format!("and {} more", refusals.len() - MAX_REASONS));
     }
+
     told.join(" | ")
 }
 
-/// A user's text in quotes, shortened and without control characters.
+/// Quotes user input for a message, truncating it and replacing control characters with spaces.
 pub(super) fn shown(text: &str) -> String {
     let mut short: String = text
         .chars()
@@ -50,6 +52,7 @@ pub(super) fn shown(text: &str) -> String {
     if text.chars().count() > MAX_SHOWN {
         short.push('…');
     }
+
     format!("`{short}`")
 }
 
@@ -61,6 +64,7 @@ mod tests {
     fn a_refusal_has_a_bounded_length() {
         assert_eq!(shown("a\nb"), "`a b`");
         assert_eq!(shown(&"x".repeat(99)).chars().count(), MAX_SHOWN + 3);
+
         let many = vec![Refusal::new("a", "b", "c"); 23];
         assert!(joined(&many).ends_with("| and 3 more"));
     }

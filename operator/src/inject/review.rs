@@ -1,7 +1,8 @@
-//! Answers one `AdmissionReview`.
+//! Parses an `AdmissionReview` and builds its response.
 //!
-//! It is read as raw JSON. The types of `kube` would parse the pod into structures and serialize a patch as a list of
-//! numbers; both work, but the API server's own types define neither.
+//! The review is handled as raw JSON. The admission types of `kube` would parse the pod into typed
+//! structures, and serialize the patch as an array of numbers instead of base64. Both work in
+//! practice, but the API server's own types specify neither.
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use http::StatusCode;
@@ -17,28 +18,28 @@ use super::{
     refusal,
 };
 
-/// Maximum length of a uid, in bytes; those of the API server have 36.
+/// The maximum length of a request's uid. The API server's uids have 36 bytes.
 const MAX_UID: usize = 256;
 
-/// The reason why the request has no review to answer. The API server does not send such requests.
+/// Why a request body is not a valid admission review. The API server never sends such requests.
 #[derive(Debug, thiserror::Error)]
 pub enum ReviewError {
-    /// Not JSON.
+    /// The body is not JSON.
     #[error("the body is not JSON: {0}")]
     Json(#[source] serde_json::Error),
-    /// JSON, but not a review.
+    /// The body is JSON, but has the wrong `kind` or `apiVersion`.
     #[error("the body is not a {META_KIND} of {META_API_VERSION_V1}")]
     Kind,
     /// The review has no request.
     #[error("the review has no request")]
     NoRequest,
-    /// Without a uid the answer could not be matched to the request.
+    /// The uid is missing or too long, so the response could not be matched to the request.
     #[error("the request has no uid")]
     NoUid,
 }
 
 impl ReviewError {
-    /// The category for logs and metrics.
+    /// Returns a short name of the error, for logs and metrics.
     pub const fn category(&self) -> &'static str {
         match self {
             Self::Json(_) => "json",
@@ -56,23 +57,27 @@ impl ReviewError {
     }
 }
 
-/// The answer to a review, and its result.
+/// Reviews the pod in a request body. Returns the `AdmissionReview` to send back, and the outcome
+/// for the metrics.
 ///
 /// # Errors
-/// [`ReviewError`] if the request cannot be answered with a review.
+/// Returns a [`ReviewError`] if the body is not a valid admission review.
 pub async fn review(config: &Config, body: &[u8]) -> Result<(Value, Outcome), ReviewError> {
     let review: Value = serde_json::from_slice(body).map_err(ReviewError::Json)?;
     if review["kind"] != META_KIND || review["apiVersion"] != META_API_VERSION_V1 {
         return Err(ReviewError::Kind);
     }
+
     let request = &review["request"];
     if !request.is_object() {
         return Err(ReviewError::NoRequest);
     }
+
     let uid = request["uid"].as_str().unwrap_or_default();
     if uid.is_empty() || uid.len() > MAX_UID {
         return Err(ReviewError::NoUid);
     }
+
     let mut response = json!({"uid": uid, "allowed": true});
     let outcome = match decide(config, request).await {
         Verdict::Skip => Outcome::Skipped,
@@ -89,6 +94,7 @@ pub async fn review(config: &Config, body: &[u8]) -> Result<(Value, Outcome), Re
         Verdict::Allow(mutation) => allow(&mut response, mutation),
     };
     log_review(request, outcome, &response["status"]["message"]);
+
     let answer = json!({
         "apiVersion": META_API_VERSION_V1,
         "kind": META_KIND,
@@ -97,6 +103,7 @@ pub async fn review(config: &Config, body: &[u8]) -> Result<(Value, Outcome), Re
     Ok((answer, outcome))
 }
 
+/// What the webhook does with a well-formed admission request.
 enum Verdict {
     Allow(Mutation),
     Skip,
@@ -105,20 +112,24 @@ enum Verdict {
 
 async fn decide(config: &Config, request: &Value) -> Verdict {
     let deny = |message: &str| Verdict::Deny(message.to_owned());
+
     let kind = &request["kind"];
     let group = kind["group"].as_str().unwrap_or_default();
     if !group.is_empty() || kind["version"] != "v1" || kind["kind"] != "Pod" {
         return deny("this webhook reviews only pods (v1): check its rules");
     }
+
     let part = request["subResource"].as_str().unwrap_or_default();
     if !part.is_empty() {
         return deny("this webhook does not review subresources of pods: check its rules");
     }
+
     match request["operation"].as_str() {
         Some("CREATE") => {}
         Some("UPDATE" | "DELETE") => return Verdict::Skip,
         _ => return deny("this webhook reviews only the creation of pods: check its rules"),
     }
+
     let pod = &request["object"];
     if !pod.is_object() {
         return deny("the request contains no pod");
@@ -126,26 +137,31 @@ async fn decide(config: &Config, request: &Value) -> Verdict {
     if !Pod::is_labelled(pod) {
         return Verdict::Skip;
     }
-    // For a pod that a controller creates, only the request has the namespace.
+
+    // If a controller creates the pod, the namespace is set only in the request.
     let namespaces = [&request["namespace"], &pod["metadata"]["namespace"]];
     let mut namespaces = namespaces.into_iter().filter_map(Value::as_str);
     let Some(namespace) = namespaces.find(|namespace| !namespace.is_empty()) else {
         return deny("the request names no namespace");
     };
+
     match mutate(config, namespace, pod).await {
         Ok(mutation) => Verdict::Allow(mutation),
         Err(refusals) => Verdict::Deny(refusal::joined(&refusals)),
     }
 }
 
+/// Adds the mutation's warnings and patch to the response.
 fn allow(response: &mut Value, mutation: Mutation) -> Outcome {
     let Mutation { patch, warnings } = mutation;
     if !warnings.is_empty() {
         response["warnings"] = warnings.into();
     }
+
     if patch.0.is_empty() {
         return Outcome::Unchanged;
     }
+
     response["patchType"] = "JSONPatch".into();
     response["patch"] = STANDARD.encode(json!(patch).to_string()).into();
     Outcome::Patched
@@ -157,8 +173,10 @@ fn log_review(request: &Value, outcome: Outcome, reason: &Value) {
         .into_iter()
         .filter_map(Value::as_str)
         .find(|name| !name.is_empty());
-    let (namespace, name) = (&request["namespace"], name.unwrap_or_default());
-    let (namespace, result) = (namespace.as_str().unwrap_or_default(), outcome.as_str());
+    let name = name.unwrap_or_default();
+    let namespace = request["namespace"].as_str().unwrap_or_default();
+    let result = outcome.as_str();
+
     match outcome {
         Outcome::Denied => {
             let reason = reason.as_str().unwrap_or_default();

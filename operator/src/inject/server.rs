@@ -1,9 +1,12 @@
 //! The HTTPS server of the webhook.
 //!
-//! # Bounds
-//! There are at most [`MAX_CONNECTIONS`]. If none of them ends while a new one waits, all are closed after their pending
-//! reviews, so that idle clients cannot lock out the API server. A handshake and a body may take [`TIMEOUT`] each. A body
-//! has at most [`MAX_BODY_BYTES`], and a connection at most [`MAX_STREAMS`] concurrent requests.
+//! # Limits
+//! - At most [`MAX_CONNECTIONS`] connections are open. If none of them closes while a new one is
+//!   waiting, all of them are closed after their pending reviews, so that idle clients cannot lock
+//!   out the API server.
+//! - A TLS handshake and a request body may each take [`READ_TIMEOUT`].
+//! - A body has at most [`MAX_BODY_BYTES`].
+//! - A connection has at most [`MAX_STREAMS`] concurrent requests.
 
 use std::{pin::pin, sync::Arc, time::Duration};
 
@@ -30,21 +33,22 @@ mod connections;
 
 use connections::Connections;
 
-/// Maximum number of connections. An API server uses a few.
+/// The maximum number of open connections. Each API server uses only a few.
 pub const MAX_CONNECTIONS: usize = 256;
-/// Maximum size of a body, in bytes: an API server's largest pod, twice, because an update includes the old one.
+/// The maximum size of a request body. It is twice the largest pod that an API server stores,
+/// because the review of an update also includes the old object.
 pub const MAX_BODY_BYTES: usize = 3 * 1024 * 1024;
-/// Maximum number of concurrent requests of one connection.
+/// The maximum number of concurrent requests on one HTTP/2 connection.
 const MAX_STREAMS: u32 = 128;
-/// Timeout of a handshake and of a body.
+/// How long a client may take to complete a handshake, send a body, or acknowledge a ping.
 const TIMEOUT: Duration = Duration::from_secs(5);
-/// How long pending reviews may take when their connection is closed.
+/// How long pending reviews may take to finish once their connection is being closed.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
-/// The pause before the next accept when the system has no resources for a connection.
+/// The delay after a failed accept, which usually means that the system is out of resources.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
-/// The webhook's TLS settings: 1.2 and 1.3 with ring, HTTP/2 preferred to HTTP/1.1, certificates from `resolver`, no
-/// client certificates.
+/// Builds the webhook's TLS configuration: TLS 1.2 and 1.3 with ring, no client certificates, and
+/// HTTP/2 preferred over HTTP/1.1. The server's certificate comes from `resolver`.
 pub fn server_config(resolver: Arc<dyn ResolvesServerCert>) -> Arc<ServerConfig> {
     let mut config = ServerConfig::builder_with_provider(pawl_kit::tls::provider())
         .with_safe_default_protocol_versions()
@@ -55,7 +59,7 @@ pub fn server_config(resolver: Arc<dyn ResolvesServerCert>) -> Arc<ServerConfig>
     Arc::new(config)
 }
 
-/// The webhook.
+/// The HTTPS server that handles admission reviews.
 #[derive(Debug)]
 pub struct Webhook {
     config: Config,
@@ -64,10 +68,10 @@ pub struct Webhook {
 }
 
 impl Webhook {
-    /// Registers the metrics.
+    /// Creates the server and registers its metrics.
     ///
     /// # Errors
-    /// If the registry already has a metric with one of the names.
+    /// Fails if `registry` already has a metric of the same name.
     pub fn new(config: Config, registry: &Registry) -> prometheus::Result<Self> {
         Ok(Self {
             config,
@@ -76,8 +80,10 @@ impl Webhook {
         })
     }
 
-    /// Serves until `shutdown` is done. Then it accepts nothing new, and pending reviews have five seconds to finish.
-    /// No task remains, even if the future is dropped.
+    /// Serves connections until `shutdown` completes. It then stops accepting connections, and
+    /// gives pending reviews five seconds to finish.
+    ///
+    /// No task outlives this future, even if it is dropped.
     pub async fn serve(
         self,
         listener: TcpListener,
@@ -85,32 +91,37 @@ impl Webhook {
         shutdown: impl Future<Output = ()>,
     ) {
         let mut connections = Connections::default();
-        let (tls, webhook) = (TlsAcceptor::from(tls), Arc::new(self));
+        let tls = TlsAcceptor::from(tls);
+        let webhook = Arc::new(self);
         let mut shutdown = pin!(shutdown);
+
         loop {
             let accepted = tokio::select! {
                 biased;
                 () = &mut shutdown => break,
                 accepted = listener.accept() => accepted,
             };
+
             match accepted {
                 Ok((stream, _)) => {
-                    // If this fails, answers are delayed by acknowledgements, but still arrive.
+                    // If this fails, responses may wait for delayed TCP acknowledgements, but still
+                    // arrive.
                     let _ = stream.set_nodelay(true);
                     connections.make_room(webhook.most).await;
                     connections.serve(tls.accept(stream), Arc::clone(&webhook));
                 }
                 Err(error) => {
-                    tracing::warn!(%error, "the webhook cannot accept a connection");
+                    tracing::warn!(%error, "failed to accept a webhook connection");
                     tokio::time::sleep(ACCEPT_PAUSE).await;
                 }
             }
         }
+
         drop(listener);
         connections.close().await;
     }
 
-    /// Every error is an answer.
+    /// Handles one HTTP request. Errors are turned into problem responses.
     async fn answer(&self, request: Request<Incoming>) -> Response<Full<Bytes>> {
         if request.uri().path() != PATH {
             return Problem::new(StatusCode::NOT_FOUND, "not_found", "Not found").to_response();
@@ -123,6 +134,7 @@ impl Webhook {
             response.headers_mut().insert(ALLOW, post);
             return response;
         }
+
         let answered = async {
             let reviewed = review(&self.config, &read(request).await?).await;
             reviewed.map_err(|error| error.problem())
@@ -135,25 +147,32 @@ impl Webhook {
                 (response, outcome)
             }
             Err(problem) => {
-                tracing::debug!(?problem, "a request was not a review");
+                tracing::debug!(
+                    ?problem,
+                    "rejected a request that is not an admission review"
+                );
                 (problem.to_response(), Outcome::Invalid)
             }
         };
+
         self.metrics.count(outcome);
         response
     }
 }
 
-/// Reads the body if it is JSON, has a bounded size and arrives in time.
+/// Reads the request body, enforcing its media type, its maximum size and [`READ_TIMEOUT`].
 async fn read(request: Request<Incoming>) -> Result<Bytes, Problem> {
-    let media_type = request.headers().get(CONTENT_TYPE);
-    let media_type = media_type.and_then(|value| value.to_str().ok());
-    let media_type = media_type.and_then(|value| value.split(';').next());
+    let media_type = request
+        .headers()
+        .get(CONTENT_TYPE)
+        .and_then(|value| value.to_str().ok())
+        .and_then(|value| value.split(';').next());
     if !media_type.is_some_and(|name| name.trim().eq_ignore_ascii_case("application/json")) {
         let title = "The body must be application/json";
         let status = StatusCode::UNSUPPORTED_MEDIA_TYPE;
         return Err(Problem::new(status, "unsupported_media_type", title));
     }
+
     let too_large = || {
         let title = "The body is larger than 3 MiB";
         Problem::new(StatusCode::PAYLOAD_TOO_LARGE, "body_too_large", title)
@@ -161,6 +180,7 @@ async fn read(request: Request<Incoming>) -> Result<Bytes, Problem> {
     if request.body().size_hint().lower() > MAX_BODY_BYTES as u64 {
         return Err(too_large());
     }
+
     let body = Limited::new(request.into_body(), MAX_BODY_BYTES).collect();
     match timeout(TIMEOUT, body).await {
         Ok(Ok(body)) => Ok(body.to_bytes()),

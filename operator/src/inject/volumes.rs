@@ -14,41 +14,61 @@ use pawl_crds::{
 };
 use serde_json::{Value, json};
 
-/// The rendered policies.
-pub(super) const POLICIES: Volume = Volume("pawl-policies", "/etc/pawl/policies");
-/// The Secrets that the policies refer to; mounted only into the sidecar.
-pub(super) const SECRETS: Volume = Volume("pawl-secrets", "/etc/pawl/secrets");
-/// The bearer token, in memory.
-pub(super) const TOKEN: Volume = Volume("pawl-token", "/var/run/pawl/token");
-/// The Unix socket.
-pub(super) const SOCKET: Volume = Volume("pawl-socket", "/var/run/pawl/socket");
-/// The program `pawl`.
-pub(super) const CLI: Volume = Volume("pawl-cli", "/var/run/pawl/cli");
-/// The token of the pod's service account; mounted only into the sidecar.
-pub(super) const API_ACCESS: Volume = Volume(
-    "pawl-api-access",
-    "/var/run/secrets/kubernetes.io/serviceaccount",
-);
-/// All volumes.
+/// Holds the rendered policies.
+pub(super) const POLICIES: Volume = Volume {
+    name: "pawl-policies",
+    mount_path: "/etc/pawl/policies",
+};
+/// Holds the Secrets that the policies refer to. Only the sidecar mounts it.
+pub(super) const SECRETS: Volume = Volume {
+    name: "pawl-secrets",
+    mount_path: "/etc/pawl/secrets",
+};
+/// Holds the bearer token, in memory.
+pub(super) const TOKEN: Volume = Volume {
+    name: "pawl-token",
+    mount_path: "/var/run/pawl/token",
+};
+/// Holds the Unix socket.
+pub(super) const SOCKET: Volume = Volume {
+    name: "pawl-socket",
+    mount_path: "/var/run/pawl/socket",
+};
+/// Holds the `pawl` binary.
+pub(super) const CLI: Volume = Volume {
+    name: "pawl-cli",
+    mount_path: "/var/run/pawl/cli",
+};
+/// Holds the token of the pod's service account. Only the sidecar mounts it.
+pub(super) const API_ACCESS: Volume = Volume {
+    name: "pawl-api-access",
+    mount_path: "/var/run/secrets/kubernetes.io/serviceaccount",
+};
+/// Every volume that the webhook may add to a pod.
 pub(super) const ALL: [Volume; 6] = [POLICIES, SECRETS, TOKEN, SOCKET, CLI, API_ACCESS];
 
-/// File of the bearer token.
+/// The path of the bearer token, inside [`TOKEN`].
 pub(super) const TOKEN_FILE: &str = "/var/run/pawl/token/token";
-/// File of the Unix socket.
+/// The path of the Unix socket, inside [`SOCKET`].
 pub(super) const SOCKET_FILE: &str = "/var/run/pawl/socket/pawl.sock";
 
-/// Lifetime of the API server's token, in seconds; the kubelet renews it. This is the value of the automount. For
-/// exactly this value, API servers extend the token's validity and only warn about clients that are slow to reload it.
+/// The lifetime of the service account token, which the kubelet refreshes.
+///
+/// The automounted token uses the same value. For exactly this value, API servers extend the
+/// token's validity, and only warn about clients that are slow to reload it.
 const API_TOKEN_SECONDS: u32 = 3607;
 
-/// A volume: its name and its mount path.
+/// A volume that the webhook adds to pods.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) struct Volume(pub(super) &'static str, pub(super) &'static str);
+pub(super) struct Volume {
+    pub(super) name: &'static str,
+    pub(super) mount_path: &'static str,
+}
 
 impl Volume {
-    /// The mount. `readOnly` is set only if it is true.
+    /// Builds an entry for a container's `volumeMounts`. `readOnly` is omitted unless it is true.
     pub(super) fn mount(self, read_only: bool) -> Value {
-        let mut mount = json!({"name": self.0, "mountPath": self.1});
+        let mut mount = json!({"name": self.name, "mountPath": self.mount_path});
         if read_only {
             mount["readOnly"] = true.into();
         }
@@ -56,28 +76,34 @@ impl Volume {
     }
 }
 
-/// The rendered policies, and the annotation about restarts. Each ConfigMap is optional, because it may be created later.
+/// Builds the volume that projects the rendered policies and the pod's restart annotation. Each
+/// ConfigMap is optional, because the operator may create it after the pod.
 pub(super) fn policies(names: &[String]) -> Value {
-    let restarted = format!("metadata.annotations['{}']", annotations::RESTARTED);
+    let field_path = format!("metadata.annotations['{}']", annotations::RESTARTED);
     let restarted =
-        json!({"path": RESTARTED_FILE, "fieldRef": {"apiVersion": "v1", "fieldPath": restarted}});
+        json!({"path": RESTARTED_FILE, "fieldRef": {"apiVersion": "v1", "fieldPath": field_path}});
+
     let sources: Vec<Value> = names
         .iter()
         .map(|name| json!({"configMap": {"name": format!("pawl-policy-{name}"), "optional": true}}))
         .chain([json!({"downwardAPI": {"items": [restarted]}})])
         .collect();
-    json!({"name": POLICIES.0, "projected": {"sources": sources}})
+
+    json!({"name": POLICIES.name, "projected": {"sources": sources}})
 }
 
-/// The Secrets that the policies refer to; `None` if there are none. Only the keys that a policy needs are projected.
+/// Builds the volume with the Secrets that the policies refer to, or returns `None` if there are
+/// none. Only the keys that a policy needs are projected.
 pub(super) fn secrets(policies: &[Arc<LockPolicy>]) -> Option<Value> {
     let sources: Vec<Value> = policies
         .iter()
         .flat_map(|policy| of_policy(policy))
         .collect();
-    (!sources.is_empty()).then(|| json!({"name": SECRETS.0, "projected": {"sources": sources}}))
+    (!sources.is_empty()).then(|| json!({"name": SECRETS.name, "projected": {"sources": sources}}))
 }
 
+/// Returns a projected source for each Secret of the policy. The files go into a directory that is
+/// named after the policy.
 fn of_policy(policy: &LockPolicy) -> Vec<Value> {
     let name = policy.metadata.name.as_deref().unwrap_or_default();
     let source = |secret: &SecretRef, files: &[(&str, &str)]| {
@@ -87,6 +113,7 @@ fn of_policy(policy: &LockPolicy) -> Vec<Value> {
             .collect();
         json!({"secret": {"name": secret.name, "optional": true, "items": items}})
     };
+
     let login = [(USERNAME, USERNAME), (PASSWORD, PASSWORD)];
     let (credentials, tls) = named(policy);
     let sentinel = match policy.spec.backend.chosen() {
@@ -98,6 +125,7 @@ fn of_policy(policy: &LockPolicy) -> Vec<Value> {
     };
     let authorities = tls.and_then(|tls| tls.ca_secret_ref.as_ref());
     let client = tls.and_then(|tls| tls.client_cert_secret_ref.as_ref());
+
     [
         credentials.map(|secret| source(secret, &login)),
         sentinel.map(|secret| {
@@ -134,14 +162,15 @@ fn named(policy: &LockPolicy) -> (Option<&SecretRef>, Option<&Tls>) {
     }
 }
 
-/// A small volume in memory, so that its content is never written to a disk.
+/// Builds a small memory-backed volume, whose content is never written to disk.
 pub(super) fn in_memory(volume: Volume) -> Value {
-    json!({"name": volume.0, "emptyDir": {"medium": "Memory", "sizeLimit": "64Ki"}})
+    json!({"name": volume.name, "emptyDir": {"medium": "Memory", "sizeLimit": "64Ki"}})
 }
 
-/// The same files as the automount of the service account, but only for the sidecar.
+/// Builds a volume with the same files as the automounted service account volume, for the sidecar's
+/// use only.
 pub(super) fn api_access() -> Value {
-    json!({"name": API_ACCESS.0, "projected": {"sources": [
+    json!({"name": API_ACCESS.name, "projected": {"sources": [
         {"serviceAccountToken": {"path": "token", "expirationSeconds": API_TOKEN_SECONDS}},
         {"configMap": {"name": "kube-root-ca.crt", "items": [{"key": "ca.crt", "path": "ca.crt"}]}},
         {"downwardAPI": {"items": [{"path": "namespace", "fieldRef": {"apiVersion": "v1", "fieldPath": "metadata.namespace"}}]}},

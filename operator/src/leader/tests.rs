@@ -1,4 +1,4 @@
-//! Tests of the election against an API server in memory, in paused time.
+//! Tests of the leader election, run against an in-memory API server with paused time.
 
 use std::{
     cell::{Cell, RefCell},
@@ -16,9 +16,10 @@ use crate::{
 };
 
 const LEASE: &str = "/apis/coordination.k8s.io/v1/namespaces/pawl-system/leases/pawl-operator";
+/// The granularity with which the manual clock advances.
 const STEP: Duration = Duration::from_millis(10);
 
-/// One replica with its environment, and what the test observes of it.
+/// One replica, its environment, and the state that the tests observe.
 struct Scene {
     api: FakeApi,
     clock: Clock,
@@ -27,8 +28,9 @@ struct Scene {
     identity: String,
     gauge: IntGauge,
     works: Cell<bool>,
-    /// The holder of the Lease each time the work was dropped.
+    /// The holder of the Lease at each point where the leader's work was dropped.
     ends: RefCell<Vec<Value>>,
+    /// Whether [`LeaderElection::run`] has returned.
     has_ended: Cell<bool>,
 }
 
@@ -37,7 +39,8 @@ impl Scene {
         tokio::time::sleep(Duration::from_secs_f64(seconds)).await;
     }
 
-    /// Whether the replica leads. Checks that gauge and work agree.
+    /// Returns whether the replica is the leader. Asserts that the gauge is set exactly while the
+    /// work is running.
     fn leads(&self) -> bool {
         assert_eq!(self.gauge.get() == 1, self.works.get());
         self.works.get()
@@ -52,7 +55,7 @@ impl Scene {
         self.api.get(LEASE).unwrap()["spec"].clone()
     }
 
-    /// Waits until the replica stops leading; returns how long after `since` that was.
+    /// Waits until the replica steps down, and returns the time that has elapsed since `since`.
     async fn end(&self, since: Instant) -> Duration {
         while self.leads() {
             tokio::time::sleep(STEP).await;
@@ -61,13 +64,13 @@ impl Scene {
     }
 }
 
-/// Work that records when it is dropped.
+/// Stands in for the leader's work, and records in the harness when it is dropped.
 struct Working(Rc<Scene>);
 
 impl Working {
-    async fn begin(scene: Rc<Scene>) {
-        scene.works.set(true);
-        let _working = Self(scene);
+    async fn begin(harness: Rc<Scene>) {
+        harness.works.set(true);
+        let _guard = Self(harness);
         std::future::pending::<()>().await;
     }
 }
@@ -79,16 +82,18 @@ impl Drop for Working {
     }
 }
 
-/// Runs a scenario with one replica and this Lease.
+/// Runs `scenario` while one replica takes part in the election. `lease` is the Lease that exists
+/// at the start, if any.
 async fn run_scene<F: Future<Output = ()>>(
     lease: Option<Value>,
     scenario: impl FnOnce(Rc<Scene>) -> F,
 ) {
     let (clock, hand) = Clock::manual();
-    let (api, client, serving) = FakeApi::new(clock.clone());
+    let (api, client, server) = FakeApi::new(clock.clone());
     if let Some(lease) = lease {
         api.put(LEASE, lease);
     }
+
     let gauge = IntGauge::new("leader", "leader").unwrap();
     let election = Election {
         leases: Api::namespaced(client, "pawl-system"),
@@ -97,7 +102,7 @@ async fn run_scene<F: Future<Output = ()>>(
         clock: clock.clone(),
         gauge: gauge.clone(),
     };
-    let scene = Rc::new(Scene {
+    let harness = Rc::new(Scene {
         api,
         clock,
         hand,
@@ -108,22 +113,23 @@ async fn run_scene<F: Future<Output = ()>>(
         ends: RefCell::default(),
         has_ended: Cell::default(),
     });
-    let signal = scene.drain.signal();
+
+    let signal = harness.drain.signal();
     let run = async {
         election
-            .run(signal, || Working::begin(Rc::clone(&scene)))
+            .run(signal, || Working::begin(Rc::clone(&harness)))
             .await;
-        scene.has_ended.set(true);
+        harness.has_ended.set(true);
         std::future::pending::<()>().await;
     };
     tokio::select! {
         () = run => {}
-        _ = async { tokio::join!(serving, in_step(&scene.hand, STEP)) } => {}
-        () = scenario(Rc::clone(&scene)) => {}
+        _ = async { tokio::join!(server, in_step(&harness.hand, STEP)) } => {}
+        () = scenario(Rc::clone(&harness)) => {}
     }
 }
 
-/// A Lease that another replica holds, whose clock is years behind.
+/// Returns a Lease that is held by another replica, whose clock is years behind.
 fn held_by(holder: &str) -> Value {
     json!({"spec": {
         "holderIdentity": holder, "leaseDurationSeconds": 15, "leaseTransitions": 3,
@@ -138,20 +144,22 @@ fn only(calls: Vec<Call>) -> Call {
 
 #[tokio::test(start_paused = true)]
 async fn a_missing_lease_is_created() {
-    run_scene(None, |scene| async move {
-        scene.pass(0.5).await;
-        assert!(scene.leads());
-        let made = only(scene.api.writes());
-        assert_eq!((made.method, made.code), (Method::POST, 200));
+    run_scene(None, |harness| async move {
+        harness.pass(0.5).await;
+        assert!(harness.leads());
+
+        let creation = only(harness.api.writes());
+        assert_eq!((creation.method, creation.code), (Method::POST, 200));
         assert_eq!(
-            Some(made.path.as_str()),
+            Some(creation.path.as_str()),
             LEASE.strip_suffix("/pawl-operator")
         );
+
         let now = "2026-01-01T00:00:00.000000Z";
         assert_eq!(
-            scene.spec(),
+            harness.spec(),
             json!({
-                "holderIdentity": scene.identity, "leaseDurationSeconds": 15, "leaseTransitions": 0,
+                "holderIdentity": harness.identity, "leaseDurationSeconds": 15, "leaseTransitions": 0,
                 "acquireTime": now, "renewTime": now,
             })
         );
@@ -168,41 +176,48 @@ fn a_restarted_process_has_a_new_identity() {
 #[test]
 fn a_leader_stops_before_a_follower_can_take_over() {
     assert_eq!(RENEW_DEADLINE, LEASE_DURATION.mul_f64(0.99));
-    let retried = RENEW_INTERVAL + CALL_TIMEOUT + Duration::from_secs(2) + CALL_TIMEOUT;
-    assert!(retried < RENEW_DEADLINE, "one renewal may fail");
+
+    let renewal_with_retry = RENEW_INTERVAL + CALL_TIMEOUT + Duration::from_secs(2) + CALL_TIMEOUT;
+    assert!(
+        renewal_with_retry < RENEW_DEADLINE,
+        "there must be time to retry a renewal"
+    );
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_holder_expires_by_the_followers_clock_alone() {
-    run_scene(Some(held_by("other")), |scene| async move {
-        scene.pass(14.9).await;
-        assert!(!scene.leads());
-        assert_eq!(scene.api.writes().len(), 0);
-        scene.pass(2.2).await;
-        assert!(scene.leads());
-        let taken = only(scene.api.writes());
-        assert_eq!((taken.method, taken.code), (Method::PUT, 200));
-        assert_eq!(taken.body["metadata"]["resourceVersion"], "1");
-        let spec = scene.spec();
-        assert_eq!(spec["holderIdentity"], json!(scene.identity));
+    run_scene(Some(held_by("other")), |harness| async move {
+        harness.pass(14.9).await;
+        assert!(!harness.leads());
+        assert_eq!(harness.api.writes().len(), 0);
+
+        harness.pass(2.2).await;
+        assert!(harness.leads());
+        let takeover = only(harness.api.writes());
+        assert_eq!((takeover.method, takeover.code), (Method::PUT, 200));
+        assert_eq!(takeover.body["metadata"]["resourceVersion"], "1");
+
+        let spec = harness.spec();
+        assert_eq!(spec["holderIdentity"], json!(harness.identity));
         assert_eq!(
             (&spec["leaseTransitions"], &spec["leaseDurationSeconds"]),
             (&json!(4), &json!(15))
         );
         assert_eq!(spec["acquireTime"], spec["renewTime"]);
-        let written = spec["renewTime"].as_str().unwrap();
-        assert!(written.starts_with("2026-01-01T00:00:1"), "{written}");
+        let renew_time = spec["renewTime"].as_str().unwrap();
+        assert!(renew_time.starts_with("2026-01-01T00:00:1"), "{renew_time}");
     })
     .await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn missing_fields_are_filled_when_the_lease_is_acquired() {
-    let strange = json!({"spec": {"leaseDurationSeconds": 3600, "leaseTransitions": 7}});
-    run_scene(Some(strange), |scene| async move {
-        scene.pass(0.5).await;
-        assert!(scene.leads());
-        let spec = scene.spec();
+    let incomplete = json!({"spec": {"leaseDurationSeconds": 3600, "leaseTransitions": 7}});
+    run_scene(Some(incomplete), |harness| async move {
+        harness.pass(0.5).await;
+
+        assert!(harness.leads());
+        let spec = harness.spec();
         assert_eq!(
             (&spec["leaseTransitions"], &spec["leaseDurationSeconds"]),
             (&json!(8), &json!(15))
@@ -213,121 +228,144 @@ async fn missing_fields_are_filled_when_the_lease_is_acquired() {
 
 #[tokio::test(start_paused = true)]
 async fn a_holder_that_renews_keeps_the_lease() {
-    run_scene(Some(held_by("other")), |scene| async move {
+    run_scene(Some(held_by("other")), |harness| async move {
         for minute in 0..12 {
-            scene.pass(5.0).await;
-            let renewed = format!("2020-01-01T00:{minute:02}:05.000000Z");
-            let patch = json!({"spec": {"renewTime": renewed}});
-            scene.api.patch(LEASE, &patch);
+            harness.pass(5.0).await;
+            let renew_time = format!("2020-01-01T00:{minute:02}:05.000000Z");
+            let patch = json!({"spec": {"renewTime": renew_time}});
+            harness.api.patch(LEASE, &patch);
         }
-        assert!(!scene.leads());
-        let calls = scene.api.calls();
+
+        assert!(!harness.leads());
+        let calls = harness.api.calls();
         assert!(calls.iter().all(|call| call.method == Method::GET));
         assert!((30..=61).contains(&calls.len()), "{} reads", calls.len());
-        // After a release, a follower takes over at its next attempt.
-        scene
+
+        // Once the Lease is released, the follower takes over on its next attempt.
+        harness
             .api
             .patch(LEASE, &json!({"spec": {"holderIdentity": ""}}));
-        scene.pass(2.1).await;
-        assert!(scene.leads());
+        harness.pass(2.1).await;
+        assert!(harness.leads());
     })
     .await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_replica_that_loses_the_race_follows() {
-    run_scene(None, |scene| async move {
-        // Another replica writes first: once when the Lease is created, and once when an expired one is taken over.
-        scene.api.race_next_write(LEASE, held_by("first"));
-        scene.pass(0.5).await;
-        assert!(!scene.leads());
-        assert_eq!(only(scene.api.writes()).code, 409);
-        scene.api.race_next_write(LEASE, held_by("second"));
-        scene.pass(18.0).await;
-        assert!(!scene.leads());
-        assert_eq!(only(scene.api.writes()).code, 409);
-        assert_eq!(scene.holder(), "second");
-        scene.pass(12.0).await;
-        assert!(!scene.leads());
-        assert_eq!(scene.api.writes().len(), 0);
-        scene.pass(8.0).await;
-        assert!(scene.leads());
+    run_scene(None, |harness| async move {
+        // Another replica wins the race to create the Lease.
+        harness.api.race_next_write(LEASE, held_by("first"));
+        harness.pass(0.5).await;
+        assert!(!harness.leads());
+        assert_eq!(only(harness.api.writes()).code, 409);
+
+        // Another replica also wins the race to take over the expired Lease.
+        harness.api.race_next_write(LEASE, held_by("second"));
+        harness.pass(18.0).await;
+        assert!(!harness.leads());
+        assert_eq!(only(harness.api.writes()).code, 409);
+        assert_eq!(harness.holder(), "second");
+
+        // The new holder gets a full lease duration before this replica takes over.
+        harness.pass(12.0).await;
+        assert!(!harness.leads());
+        assert_eq!(harness.api.writes().len(), 0);
+
+        harness.pass(8.0).await;
+        assert!(harness.leads());
     })
     .await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_follower_retries_after_errors() {
-    run_scene(None, |scene| async move {
-        for trouble in [Behavior::Refuses(500), Behavior::Silent] {
-            scene.api.behave(trouble);
-            scene.pass(10.0).await;
-            assert!(!scene.leads());
+    run_scene(None, |harness| async move {
+        for fault in [Behavior::Refuses(500), Behavior::Silent] {
+            harness.api.behave(fault);
+            harness.pass(10.0).await;
+            assert!(!harness.leads());
         }
-        scene.api.behave(Behavior::Normal);
-        scene.pass(5.1).await;
-        assert!(scene.leads());
+
+        harness.api.behave(Behavior::Normal);
+        harness.pass(5.1).await;
+        assert!(harness.leads());
     })
     .await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_leader_renews_every_five_seconds() {
-    run_scene(None, |scene| async move {
-        scene.pass(61.0).await;
-        assert!(scene.leads());
-        let writes = scene.api.writes();
+    run_scene(None, |harness| async move {
+        harness.pass(61.0).await;
+        assert!(harness.leads());
+
+        let writes = harness.api.writes();
         assert_eq!(writes.len(), 13);
         assert!(writes.iter().all(|call| call.code == 200));
+
         for pair in writes.windows(2) {
-            let pause = pair[1].at.saturating_since(pair[0].at);
-            assert!(pause.abs_diff(RENEW_INTERVAL) <= 2 * STEP, "{pause:?}");
-            let (before, after) = (&pair[0].body["spec"], &pair[1].body["spec"]);
-            // Followers count from the last change, so each renewal has to change the object.
+            let interval = pair[1].at.saturating_since(pair[0].at);
+            assert!(
+                interval.abs_diff(RENEW_INTERVAL) <= 2 * STEP,
+                "{interval:?}"
+            );
+
+            let before = &pair[0].body["spec"];
+            let after = &pair[1].body["spec"];
+            // Followers measure from the last change that they saw, so every renewal must change
+            // the Lease.
             assert!(before["renewTime"].as_str() < after["renewTime"].as_str());
-            for kept in ["holderIdentity", "acquireTime", "leaseTransitions"] {
-                assert_eq!(before[kept], after[kept]);
+            for field in ["holderIdentity", "acquireTime", "leaseTransitions"] {
+                assert_eq!(before[field], after[field]);
             }
         }
-        assert!(scene.ends.borrow().is_empty());
+
+        assert!(harness.ends.borrow().is_empty());
     })
     .await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_leader_that_cannot_renew_steps_down_in_time() {
-    run_scene(None, |scene| async move {
-        scene.pass(7.0).await;
-        let sent = scene.api.writes().last().unwrap().at;
-        scene.api.behave(Behavior::Refuses(500));
-        let after = scene.end(sent).await;
-        assert!(after.abs_diff(RENEW_DEADLINE) <= 2 * STEP, "{after:?}");
-        scene.pass(0.03).await;
-        assert!(!scene.leads());
-        let tries = scene.api.calls();
-        assert!((5..=10).contains(&tries.len()), "{tries:#?}");
-        // The Lease still names this replica, so it leads again as soon as it can write.
-        scene.pass(10.0).await;
-        assert!(!scene.leads());
-        scene.api.behave(Behavior::Normal);
-        scene.pass(2.1).await;
-        assert!(scene.leads());
-        assert_eq!(scene.spec()["leaseTransitions"], 0);
+    run_scene(None, |harness| async move {
+        harness.pass(7.0).await;
+        let sent_at = harness.api.writes().last().unwrap().at;
+        harness.api.behave(Behavior::Refuses(500));
+        let elapsed = harness.end(sent_at).await;
+        assert!(elapsed.abs_diff(RENEW_DEADLINE) <= 2 * STEP, "{elapsed:?}");
+
+        harness.pass(0.03).await;
+        assert!(!harness.leads());
+        let attempts = harness.api.calls();
+        assert!((5..=10).contains(&attempts.len()), "{attempts:#?}");
+
+        // The Lease still names this replica, so it becomes the leader again as soon as it can
+        // write.
+        harness.pass(10.0).await;
+        assert!(!harness.leads());
+
+        harness.api.behave(Behavior::Normal);
+        harness.pass(2.1).await;
+        assert!(harness.leads());
+        assert_eq!(harness.spec()["leaseTransitions"], 0);
     })
     .await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_failed_renewal_is_retried_in_time() {
-    run_scene(None, |scene| async move {
-        scene.pass(9.0).await;
-        scene.api.behave(Behavior::Refuses(500));
-        scene.pass(2.0).await;
-        scene.api.behave(Behavior::Normal);
-        scene.api.calls();
-        scene.pass(30.0).await;
-        assert!(scene.leads() && scene.ends.borrow().is_empty());
-        let renewals = scene.api.writes().len();
+    run_scene(None, |harness| async move {
+        harness.pass(9.0).await;
+        harness.api.behave(Behavior::Refuses(500));
+        harness.pass(2.0).await;
+        harness.api.behave(Behavior::Normal);
+
+        harness.api.calls();
+        harness.pass(30.0).await;
+        assert!(harness.leads() && harness.ends.borrow().is_empty());
+
+        let renewals = harness.api.writes().len();
         assert!((5..=8).contains(&renewals), "{renewals} renewals");
     })
     .await;
@@ -335,66 +373,71 @@ async fn a_failed_renewal_is_retried_in_time() {
 
 #[tokio::test(start_paused = true)]
 async fn leadership_counts_from_before_the_write_was_sent() {
-    let way = Duration::from_millis(2_800);
-    run_scene(None, |scene| async move {
-        scene.api.behave(Behavior::Slow(way));
-        scene.pass(6.0).await;
-        assert!(scene.leads());
-        let made = only(scene.api.writes()).at;
-        scene.api.behave(Behavior::Refuses(500));
-        // The server applies the write halfway through the call.
-        let after = scene.end(made).await + way / 2;
-        assert!(after.abs_diff(RENEW_DEADLINE) <= 2 * STEP, "{after:?}");
+    let latency = Duration::from_millis(2_800);
+    run_scene(None, |harness| async move {
+        harness.api.behave(Behavior::Slow(latency));
+        harness.pass(6.0).await;
+        assert!(harness.leads());
+        let created_at = only(harness.api.writes()).at;
 
-        // The same for a renewal.
-        scene.api.behave(Behavior::Normal);
-        scene.pass(2.1).await;
-        scene.api.behave(Behavior::Slow(way));
-        scene.api.calls();
-        scene.pass(11.0).await;
-        assert!(scene.leads());
-        let renewed = only(scene.api.writes()).at;
-        scene.api.behave(Behavior::Refuses(500));
-        let after = scene.end(renewed).await + way / 2;
-        assert!(after.abs_diff(RENEW_DEADLINE) <= 2 * STEP, "{after:?}");
+        harness.api.behave(Behavior::Refuses(500));
+        // The server applies the write halfway through the call.
+        let elapsed = harness.end(created_at).await + latency / 2;
+        assert!(elapsed.abs_diff(RENEW_DEADLINE) <= 2 * STEP, "{elapsed:?}");
+
+        // The same applies to a renewal.
+        harness.api.behave(Behavior::Normal);
+        harness.pass(2.1).await;
+        harness.api.behave(Behavior::Slow(latency));
+        harness.api.calls();
+        harness.pass(11.0).await;
+        assert!(harness.leads());
+        let renewed_at = only(harness.api.writes()).at;
+
+        harness.api.behave(Behavior::Refuses(500));
+        let elapsed = harness.end(renewed_at).await + latency / 2;
+        assert!(elapsed.abs_diff(RENEW_DEADLINE) <= 2 * STEP, "{elapsed:?}");
     })
     .await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_leader_without_answers_steps_down_in_time() {
-    run_scene(None, |scene| async move {
-        scene.pass(9.0).await;
-        let sent = scene.api.writes().last().unwrap().at;
-        scene.api.behave(Behavior::Silent);
-        let after = scene.end(sent).await;
-        assert!(after.abs_diff(RENEW_DEADLINE) <= 2 * STEP, "{after:?}");
+    run_scene(None, |harness| async move {
+        harness.pass(9.0).await;
+        let sent_at = harness.api.writes().last().unwrap().at;
+
+        harness.api.behave(Behavior::Silent);
+        let elapsed = harness.end(sent_at).await;
+        assert!(elapsed.abs_diff(RENEW_DEADLINE) <= 2 * STEP, "{elapsed:?}");
     })
     .await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_lost_answer_does_not_end_the_leadership() {
-    run_scene(None, |scene| async move {
-        scene.pass(9.0).await;
-        scene.api.behave(Behavior::Lossy);
-        scene.pass(2.0).await;
-        scene.api.behave(Behavior::Normal);
-        scene.pass(20.0).await;
-        assert!(scene.leads() && scene.ends.borrow().is_empty());
+    run_scene(None, |harness| async move {
+        harness.pass(9.0).await;
+        harness.api.behave(Behavior::Lossy);
+        harness.pass(2.0).await;
+        harness.api.behave(Behavior::Normal);
+
+        harness.pass(20.0).await;
+        assert!(harness.leads() && harness.ends.borrow().is_empty());
     })
     .await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn an_edit_of_labels_does_not_end_the_leadership() {
-    run_scene(None, |scene| async move {
-        scene.pass(6.0).await;
+    run_scene(None, |harness| async move {
+        harness.pass(6.0).await;
         let label = json!({"metadata": {"labels": {"team": "a"}}});
-        scene.api.patch(LEASE, &label);
-        scene.pass(20.0).await;
-        assert!(scene.leads() && scene.ends.borrow().is_empty());
-        let lease = scene.api.get(LEASE).unwrap();
+        harness.api.patch(LEASE, &label);
+
+        harness.pass(20.0).await;
+        assert!(harness.leads() && harness.ends.borrow().is_empty());
+        let lease = harness.api.get(LEASE).unwrap();
         assert_eq!(lease["metadata"]["labels"]["team"], "a");
     })
     .await;
@@ -402,57 +445,65 @@ async fn an_edit_of_labels_does_not_end_the_leadership() {
 
 #[tokio::test(start_paused = true)]
 async fn a_leader_that_was_deposed_leaves_the_lease_to_its_successor() {
-    run_scene(None, |scene| async move {
-        scene.pass(6.0).await;
-        scene.api.put(LEASE, held_by("other"));
-        scene.api.calls();
-        scene.pass(4.1).await;
-        assert!(!scene.leads());
-        assert_eq!(*scene.ends.borrow(), [json!("other")]);
-        scene.pass(10.0).await;
-        assert_eq!(scene.api.writes().len(), 0);
-        assert_eq!(scene.holder(), "other");
+    run_scene(None, |harness| async move {
+        harness.pass(6.0).await;
+        harness.api.put(LEASE, held_by("other"));
+        harness.api.calls();
+
+        harness.pass(4.1).await;
+        assert!(!harness.leads());
+        assert_eq!(*harness.ends.borrow(), [json!("other")]);
+
+        harness.pass(10.0).await;
+        assert_eq!(harness.api.writes().len(), 0);
+        assert_eq!(harness.holder(), "other");
     })
     .await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_deleted_lease_is_recreated() {
-    run_scene(None, |scene| async move {
-        scene.pass(6.0).await;
-        scene.api.delete(LEASE);
-        scene.pass(4.1).await;
-        assert!(scene.leads());
-        assert_eq!(scene.holder(), json!(scene.identity));
+    run_scene(None, |harness| async move {
+        harness.pass(6.0).await;
+        harness.api.delete(LEASE);
+
+        harness.pass(4.1).await;
+        assert!(harness.leads());
+        assert_eq!(harness.holder(), json!(harness.identity));
     })
     .await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn after_a_suspend_a_leader_does_not_write() {
-    run_scene(None, |scene| async move {
-        scene.pass(6.0).await;
-        scene.api.calls();
-        scene.hand.advance(Duration::from_secs(20));
-        scene.pass(0.05).await;
-        assert_eq!(scene.ends.borrow().len(), 1);
-        assert_eq!(scene.api.calls()[0].method, Method::GET);
+    run_scene(None, |harness| async move {
+        harness.pass(6.0).await;
+        harness.api.calls();
+
+        // Simulate a suspend: the clock jumps ahead, but tokio's timers do not.
+        harness.hand.advance(Duration::from_secs(20));
+
+        harness.pass(0.05).await;
+        assert_eq!(harness.ends.borrow().len(), 1);
+        assert_eq!(harness.api.calls()[0].method, Method::GET);
     })
     .await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn on_drain_the_work_ends_before_the_lease_is_released() {
-    run_scene(None, |scene| async move {
-        scene.pass(6.0).await;
-        let before = scene.spec();
-        scene.api.calls();
-        scene.drain.start();
-        scene.pass(0.05).await;
-        assert!(scene.has_ended.get() && !scene.leads());
-        assert_eq!(*scene.ends.borrow(), [json!(scene.identity)]);
-        assert_eq!(only(scene.api.writes()).code, 200);
-        let after = scene.spec();
+    run_scene(None, |harness| async move {
+        harness.pass(6.0).await;
+        let before = harness.spec();
+        harness.api.calls();
+
+        harness.drain.start();
+        harness.pass(0.05).await;
+
+        assert!(harness.has_ended.get() && !harness.leads());
+        assert_eq!(*harness.ends.borrow(), [json!(harness.identity)]);
+        assert_eq!(only(harness.api.writes()).code, 200);
+        let after = harness.spec();
         assert_eq!(after["holderIdentity"], "");
         assert_eq!(after["leaseTransitions"], before["leaseTransitions"]);
     })
@@ -461,13 +512,15 @@ async fn on_drain_the_work_ends_before_the_lease_is_released() {
 
 #[tokio::test(start_paused = true)]
 async fn a_follower_that_drains_writes_nothing() {
-    run_scene(Some(held_by("other")), |scene| async move {
-        scene.pass(6.0).await;
-        scene.drain.start();
-        scene.pass(0.05).await;
-        assert!(scene.has_ended.get());
-        scene.pass(30.0).await;
-        assert_eq!(scene.api.writes().len(), 0);
+    run_scene(Some(held_by("other")), |harness| async move {
+        harness.pass(6.0).await;
+
+        harness.drain.start();
+        harness.pass(0.05).await;
+        assert!(harness.has_ended.get());
+
+        harness.pass(30.0).await;
+        assert_eq!(harness.api.writes().len(), 0);
     })
     .await;
 }

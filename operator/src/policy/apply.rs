@@ -1,13 +1,17 @@
-//! All writes for policies.
+//! All API writes that the policy controllers make.
 //!
-//! # Writes that arrive late
-//! A former leader may have been paused, its request may have been delayed, or a watch may lag. Such a write must not
-//! bring an old server back (law 12), so:
-//! - Each update and deletion has the `resourceVersion` that was read, and conflicts if the object has changed since.
-//! - A creation has no such condition. So a missing ConfigMap is created empty, and then updated.
-//! - The version of a ConfigMap does not show that its policy was replaced. So the policy is read after that version is
-//!   known and before the write. If it is replaced after that, its successor is delivered through the same ConfigMap,
-//!   and one of the two writes conflicts.
+//! # Delayed writes
+//! A write can be based on outdated information, because a former leader was paused, its request
+//! was delayed, or a watch is lagging. Such a write must not point sidecars back to an old server
+//! (invariant: One backend for each key). Three rules prevent that:
+//!
+//! - Every update and deletion carries the `resourceVersion` that was read, so it conflicts if the
+//!   object has changed since.
+//! - A create cannot carry such a precondition, so a missing ConfigMap is first created empty and
+//!   then updated.
+//! - A ConfigMap's version does not reveal that its policy was replaced, so the policy is read
+//!   again after that version is known and before the write. If the policy is replaced later still,
+//!   its successor is delivered through the same ConfigMap, and one of the two writes conflicts.
 
 use k8s_openapi::api::core::v1::{ConfigMap, Pod};
 use kube::{
@@ -24,22 +28,23 @@ use serde_json::json;
 use super::{ObservedPolicy, pod};
 use crate::api::{CallError, call, patch_params, post_params};
 
-/// Writes to the API server.
+/// Writes ConfigMaps, statuses, pod annotations and events to the API server.
 pub(super) struct Writer {
     client: Client,
     recorder: Recorder,
 }
 
-/// The policy that a write is based on.
+/// The policy that a write is based on. The write is made only if the API server still has the same
+/// policy.
 #[derive(Clone, Copy)]
 pub(super) struct Basis<'a> {
     pub(super) namespace: &'a str,
     pub(super) name: &'a str,
-    /// The policy in the cache; none if it was deleted.
+    /// The cached policy, or `None` if the policy was deleted.
     pub(super) cached: Option<&'a ObservedPolicy>,
 }
 
-/// Why a write failed.
+/// The reason why a write failed.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum ApplyError {
     #[error("the policy has changed since it was read")]
@@ -52,7 +57,7 @@ pub(super) enum ApplyError {
 }
 
 impl ApplyError {
-    /// A stable word for logs and metrics.
+    /// Returns a stable label for logs and metrics.
     pub(super) fn category(&self) -> &'static str {
         match self {
             Self::Outdated => "conflict",
@@ -60,8 +65,8 @@ impl ApplyError {
         }
     }
 
-    /// Whether an object was changed or deleted meanwhile. The watch delivers the newer version, which starts the next
-    /// reconcile.
+    /// Returns whether the write failed because an object was changed or deleted concurrently. The
+    /// watch then delivers that change, which triggers another reconcile.
     pub(super) fn is_stale(&self) -> bool {
         match self {
             Self::Outdated => true,
@@ -71,7 +76,7 @@ impl ApplyError {
 }
 
 impl Writer {
-    /// `instance` is the name of this replica, which events show.
+    /// Creates a writer. `instance` is the name of this replica, which appears in events.
     pub(super) fn new(client: Client, instance: &str) -> Self {
         let reporter = Reporter {
             controller: FIELD_MANAGER.to_owned(),
@@ -81,7 +86,7 @@ impl Writer {
         Self { client, recorder }
     }
 
-    /// Reads a ConfigMap from the API server.
+    /// Reads a ConfigMap directly from the API server, bypassing the cache.
     pub(super) async fn read(
         &self,
         namespace: &str,
@@ -91,21 +96,27 @@ impl Writer {
         attempt("reading the ConfigMap", api.get_opt(name)).await
     }
 
-    /// Turns the ConfigMap `stored` into `wanted`, and keeps the labels and annotations of others.
+    /// Updates the ConfigMap `stored` to match `desired`, or creates it if `stored` is `None`.
+    /// Labels and annotations that others have added are preserved.
     pub(super) async fn put(
         &self,
-        basis: Basis<'_>,
+        expected: Basis<'_>,
         stored: Option<&ConfigMap>,
-        wanted: &ConfigMap,
+        desired: &ConfigMap,
     ) -> Result<(), ApplyError> {
-        let api = Api::namespaced(self.client.clone(), basis.namespace);
-        let (mut empty, params) = (wanted.clone(), post_params());
+        let api = Api::namespaced(self.client.clone(), expected.namespace);
+        let params = post_params();
+
+        // A create has no precondition, so it must not contain the data.
+        let mut empty = desired.clone();
         let data = empty.data.take();
         let mut map = match stored {
             Some(stored) => stored.clone(),
             None => attempt("creating the ConfigMap", api.create(&params, &empty)).await?,
         };
-        self.confirm(basis).await?;
+
+        self.confirm(expected).await?;
+
         map.data = data;
         map.labels_mut().append(empty.labels_mut());
         map.metadata.owner_references = empty.metadata.owner_references;
@@ -114,14 +125,15 @@ impl Writer {
         Ok(())
     }
 
-    /// Deletes the ConfigMap `stored`.
+    /// Deletes the ConfigMap `stored`, unless it has changed since it was read.
     pub(super) async fn remove(
         &self,
-        basis: Basis<'_>,
+        expected: Basis<'_>,
         stored: &ConfigMap,
     ) -> Result<(), ApplyError> {
-        self.confirm(basis).await?;
-        let api: Api<ConfigMap> = Api::namespaced(self.client.clone(), basis.namespace);
+        self.confirm(expected).await?;
+
+        let api: Api<ConfigMap> = Api::namespaced(self.client.clone(), expected.namespace);
         let params = DeleteParams::default().preconditions(Preconditions {
             resource_version: stored.resource_version(),
             uid: stored.uid(),
@@ -131,16 +143,18 @@ impl Writer {
         Ok(())
     }
 
-    /// Checks that the API server has the policy that the cache has.
-    async fn confirm(&self, basis: Basis<'_>) -> Result<(), ApplyError> {
-        let api = Api::namespaced(self.client.clone(), basis.namespace);
-        let stored = attempt("reading the policy", api.get_opt(basis.name)).await?;
+    /// Checks that the policy on the API server still has the expected uid and generation, or is
+    /// still absent.
+    async fn confirm(&self, expected: Basis<'_>) -> Result<(), ApplyError> {
+        let api = Api::namespaced(self.client.clone(), expected.namespace);
+        let stored = attempt("reading the policy", api.get_opt(expected.name)).await?;
+
         let version = |policy: &ObservedPolicy| (policy.uid(), policy.generation());
-        let is_same = stored.as_ref().map(version) == basis.cached.map(version);
+        let is_same = stored.as_ref().map(version) == expected.cached.map(version);
         is_same.then_some(()).ok_or(ApplyError::Outdated)
     }
 
-    /// Writes the status of a policy.
+    /// Writes the status of a policy, unless the policy has changed since it was read.
     pub(super) async fn status(
         &self,
         policy: &ObservedPolicy,
@@ -153,47 +167,54 @@ impl Writer {
             "metadata": {"resourceVersion": policy.metadata.resource_version},
             "status": status,
         }));
+
         let params = patch_params().force();
-        let written = api.patch_status(policy.name(), &params, &patch);
-        attempt("writing the status", written).await?;
+        let request = api.patch_status(policy.name(), &params, &patch);
+        attempt("writing the status", request).await?;
         Ok(())
     }
 
-    /// Sets an annotation of a pod, unless it has that value. The kubelet then refreshes the mounts of the pod at once.
-    /// Failures are only logged, because the next sync of the pod tries again.
+    /// Sets an annotation on a pod, unless it already has that value. The change makes the kubelet
+    /// refresh the pod's mounts immediately.
+    ///
+    /// Failures are only logged, because the pod's next sync retries the write.
     pub(super) async fn annotate(&self, pod: &Pod, annotation: &str, value: &str) {
         if pod::annotation(pod, annotation) == Some(value) {
             return;
         }
+
         let (namespace, name) = pod::name(pod);
         let api: Api<Pod> = Api::namespaced(self.client.clone(), namespace);
         let patch = Patch::Merge(json!({"metadata": {
             "resourceVersion": pod.metadata.resource_version,
             "annotations": {annotation: value},
         }}));
+
         let params = patch_params();
         if let Err(error) = attempt("patching the pod", api.patch(name, &params, &patch)).await
             && !error.is_stale()
         {
-            tracing::warn!(namespace, pod = name, annotation, %error, "a pod was not annotated");
+            tracing::warn!(namespace, pod = name, annotation, %error, "failed to annotate a pod");
         }
     }
 
-    /// Publishes events. Failures are only logged.
+    /// Publishes Kubernetes events about a policy. Failures are only logged.
     pub(super) async fn events(&self, policy: &ObservedPolicy, events: Vec<Event>) {
-        let about = policy.object_ref(&());
+        let reference = policy.object_ref(&());
         for event in events {
-            if let Err(error) = call(self.recorder.publish(&event, &about)).await {
-                tracing::warn!(%error, reason = event.reason, policy = policy.name(), "an event was not published");
+            if let Err(error) = call(self.recorder.publish(&event, &reference)).await {
+                tracing::warn!(%error, reason = event.reason, policy = policy.name(), "failed to publish an event");
             }
         }
     }
 }
 
+/// Runs one API call. `action` describes the call in the error message.
 async fn attempt<T>(
     action: &'static str,
     request: impl Future<Output = kube::Result<T>>,
 ) -> Result<T, ApplyError> {
-    let answer = call(request).await;
-    answer.map_err(|source| ApplyError::Call { action, source })
+    call(request)
+        .await
+        .map_err(|source| ApplyError::Call { action, source })
 }

@@ -14,18 +14,20 @@ use pawl_kit::clock::Clock;
 use super::{ObservedPolicy, apply::Writer, fetch::Fetch, sidecars::Sidecars};
 use crate::metrics::Metrics;
 
-/// State that all reconciles share. It is created again each time this replica becomes the leader.
+/// The watch caches, clients and other state that all reconciles share. A new context is created
+/// each time this replica becomes the leader.
 pub(super) struct Context {
     pub(super) policies: Store<ObservedPolicy>,
     pub(super) config_maps: Store<ConfigMap>,
     pub(super) pods: Store<Pod>,
     pub(super) sidecars: Mutex<Sidecars>,
-    /// The backoff of each policy whose last reconcile failed.
+    /// The retry backoff of each policy whose last reconcile failed.
     pub(super) backoffs: Mutex<HashMap<ObjectRef<ObservedPolicy>, DefaultBackoff>>,
     pub(super) fetch: Fetch,
     pub(super) writer: Writer,
     pub(super) clock: Clock,
     pub(super) metrics: Metrics,
-    /// Takes the pods whose sidecars have reported something new.
+    /// A pod is sent here when its sidecar reports something new, so that its policies are
+    /// reconciled.
     pub(super) reported: mpsc::Sender<Vec<Arc<Pod>>>,
 }

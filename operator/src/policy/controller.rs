@@ -1,7 +1,8 @@
-//! The leader's work: one of kube's controllers reconciles policies, and a second one keeps pods in sync.
+//! The leader's work, which consists of two kube controllers. One reconciles policies, and the
+//! other keeps pods in sync.
 //!
-//! They deduplicate requests, never work on the same object twice at the same time, and requeue an object after the pause
-//! that its last run returned.
+//! Each controller deduplicates requests, never processes the same object concurrently, and
+//! requeues an object after the delay that its last run returned.
 
 use std::{future::ready, sync::Arc, time::Duration};
 
@@ -36,69 +37,88 @@ use crate::{
     watch::{is_deleted, watch},
 };
 
-/// How many policies are reconciled at the same time.
+/// The maximum number of policies that are reconciled concurrently.
 const MAX_POLICIES: u16 = 16;
-/// How many sidecars are asked at the same time. It is high, because each one that does not answer costs a whole timeout.
+/// The maximum number of sidecars that are polled concurrently. It is high because each poll of an
+/// unresponsive sidecar takes a full timeout.
 const MAX_PODS: u16 = 256;
-/// Capacity of the channels between the controllers.
+/// The capacity of the channels between the controllers.
 const BACKLOG: usize = 1024;
-/// How long changes are collected, so that a policy is not reconciled for each of its pods. The delay also gives the
-/// kubelet time to see a new ConfigMap before the pod is touched.
+/// How long changes are batched, so that a policy is not reconciled once for each of its pods. The
+/// delay also gives the kubelet time to see a new ConfigMap before the pod is annotated.
 const BATCH_PERIOD: Duration = Duration::from_millis(100);
 
-/// Reconciles policies while this replica leads.
+/// Reconciles policies and syncs pods while this replica is the leader.
 pub struct Controller {
-    /// Client of the API server.
+    /// The client for all watches and writes.
     pub client: Client,
-    /// Name of this replica, which events show.
+    /// The name of this replica, which appears in events.
     pub instance: String,
-    /// The clock that waits are counted on.
+    /// The clock for measuring handover waits and for the timestamps in statuses.
     pub clock: Clock,
-    /// The operator's metrics.
+    /// The metrics that the controllers update.
     pub metrics: Metrics,
-    /// Shows the watches that fail.
+    /// Failing watches are reported here as concerns.
     pub readiness: Readiness,
 }
 
 impl Controller {
-    /// Watches and reconciles one namespace, or all, until it is dropped.
+    /// Watches and reconciles `namespace`, or all namespaces if it is `None`, until the future is
+    /// dropped.
     pub async fn lead(&self, namespace: Option<&str>) {
-        let (client, readiness) = (&self.client, &self.readiness);
+        let client = &self.client;
+        let readiness = &self.readiness;
+        let map_selector = render::selector();
+        let pod_selector = pod::selector();
+
         let (policies, mut policy_changes) =
             watch(scoped(client, namespace), "", |_| {}, readiness);
-        let (ours, bound) = (render::selector(), pod::selector());
-        let (maps, mut map_changes) = watch(scoped(client, namespace), &ours, |_| {}, readiness);
-        let (pods, mut pod_changes) =
-            watch(scoped(client, namespace), &bound, pod::trim, readiness);
-        // Before the lists are complete, objects look as if they were missing, and pods as if they were behind.
+        let (maps, mut map_changes) =
+            watch(scoped(client, namespace), &map_selector, |_| {}, readiness);
+        let (pods, mut pod_changes) = watch(
+            scoped(client, namespace),
+            &pod_selector,
+            pod::trim,
+            readiness,
+        );
+
+        // Wait for the initial lists. Until they are complete, objects would appear to be missing
+        // and pods would appear to be behind.
         tokio::join!(
             policy_changes.next(),
             map_changes.next(),
             pod_changes.next()
         );
 
-        let (reported, reports) = mpsc::channel(BACKLOG);
-        let (to_sync, due) = mpsc::channel(BACKLOG);
-        let context = Arc::new(self.context(policies.clone(), maps, pods.clone(), reported));
-        let (shared, sender) = (Arc::clone(&context), to_sync.clone());
+        let (report_tx, report_rx) = mpsc::channel(BACKLOG);
+        let (sync_tx, sync_rx) = mpsc::channel(BACKLOG);
+        let context = Arc::new(self.context(policies.clone(), maps, pods.clone(), report_tx));
+
+        // When a ConfigMap changes, sync the pods that mount it.
+        let shared = Arc::clone(&context);
+        let sender = sync_tx.clone();
         let map_changes = map_changes.then(move |maps| {
             let pods = maps.iter().flat_map(|map| shared.pods_that_mount(map));
             forward(sender.clone(), pods.collect(), maps)
         });
+
+        // When a pod changes, record the change and sync the pod.
         let shared = Arc::clone(&context);
         let pod_changes = pod_changes.then(move |pods| {
-            // Noted before anything is awaited, because a reconcile must see a pod either in the cache or as ended.
-            let (mut sidecars, now) = (shared.sidecars.lock(), shared.clock.now());
+            // Record the change before anything is awaited, because a reconcile must see each pod
+            // either in the cache or as terminated.
+            let mut sidecars = shared.sidecars.lock();
+            let now = shared.clock.now();
             for pod in &pods {
                 sidecars.note(pod, is_deleted(&shared.pods, pod), now);
             }
-            forward(to_sync.clone(), pods.clone(), pods)
+            forward(sync_tx.clone(), pods.clone(), pods)
         });
 
         let reconciles =
             runtime::Controller::for_shared_stream(policy_changes.flat_map(stream::iter), policies)
                 .owns_shared_stream(batched(map_changes))
-                .watches_shared_stream(batched(stream::select(pod_changes, reports)), |pod| {
+                .watches_shared_stream(batched(stream::select(pod_changes, report_rx)), |pod| {
                     policies_of(&pod)
                 })
                 .reconcile_all_on(stream::once(ready(())))
@@ -108,7 +128,8 @@ impl Controller {
                     |policy, error, context| retry(&policy, error, &context),
                     Arc::clone(&context),
                 );
-        let syncs = runtime::Controller::for_shared_stream(batched(due), pods)
+
+        let syncs = runtime::Controller::for_shared_stream(batched(sync_rx), pods)
             .reconcile_all_on(stream::once(ready(())))
             .with_config(Config::default().concurrency(MAX_PODS))
             .run(
@@ -116,7 +137,10 @@ impl Controller {
                 |_, error, _| match *error {},
                 Arc::clone(&context),
             );
-        // `retry` has logged the errors. The others are about objects that do not exist, such as a policy that a pod names.
+
+        // The results can be ignored. `error_policy` has already logged failed reconciles, and the
+        // remaining errors are about objects that do not exist, such as a missing policy that a pod
+        // references.
         tokio::select! {
             () = reconciles.for_each(|_| ready(())) => {}
             () = syncs.for_each(|_| ready(())) => {}
@@ -147,19 +171,21 @@ impl Controller {
     }
 }
 
-/// Sends pods to be synced, and passes on the changes that caused it.
+/// Queues `pods` for a sync, and then returns `changes`, which are the changes that triggered it.
 async fn forward<T>(
-    mut to_sync: mpsc::Sender<Vec<Arc<Pod>>>,
+    mut sync_tx: mpsc::Sender<Vec<Arc<Pod>>>,
     pods: Vec<Arc<Pod>>,
     changes: T,
 ) -> T {
-    // It fails only after both controllers were dropped.
-    let _ = to_sync.send(pods).await;
+    // Sending fails only after both controllers have been dropped.
+    let _ = sync_tx.send(pods).await;
     changes
 }
 
-/// Passes changes on in batches. The `debounce` of kube's controller is not used, because it begins anew with each change:
-/// a policy whose pods change all the time would never be reconciled.
+/// Collects changes for [`BATCH_PERIOD`] before yielding them.
+///
+/// The `debounce` option of kube's controller is not used, because its timer restarts with every
+/// change. A policy whose pods change continuously would never be reconciled.
 fn batched<T>(changes: impl Stream<Item = Vec<T>>) -> impl Stream<Item = T> {
     let batches = stream::unfold(Box::pin(changes.fuse()), |mut changes| async {
         let mut batch = changes.next().await?;
@@ -170,9 +196,13 @@ fn batched<T>(changes: impl Stream<Item = Vec<T>>) -> impl Stream<Item = T> {
     batches.flatten()
 }
 
+/// Returns references to the policies that `pod` uses.
 fn policies_of(pod: &Pod) -> Vec<ObjectRef<ObservedPolicy>> {
-    let named = |policy| ObjectRef::new(policy).within(pod::name(pod).0);
-    pod::policies(pod).into_iter().map(named).collect()
+    let (namespace, _) = pod::name(pod);
+    pod::policies(pod)
+        .into_iter()
+        .map(|policy| ObjectRef::new(policy).within(namespace))
+        .collect()
 }
 
 #[cfg(test)]

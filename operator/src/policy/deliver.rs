@@ -1,4 +1,5 @@
-//! Delivers a policy to the sidecars, unless an earlier one of its name is still in use at another server.
+//! Delivers a policy to the sidecars, unless an earlier policy with the same name may still be in
+//! use on another server.
 
 use std::{sync::Arc, time::Duration};
 
@@ -16,48 +17,64 @@ use super::{
     status::Delivery,
 };
 
-/// The record of a policy, and the ConfigMap that sidecars mount. They are written in this order, so that a record exists
-/// for every policy that sidecars may have, even if this process ends in between.
+/// A policy's two ConfigMaps: its location record, followed by the ConfigMap that sidecars mount.
+///
+/// They are written in this order, so that the record exists before any sidecar can read the
+/// policy, even if this process exits between the two writes.
 type Maps = [Option<Arc<ConfigMap>>; 2];
 
-/// Writes the ConfigMaps of a valid policy, if they differ from the plan.
+/// Brings the ConfigMaps of a valid policy up to date, and returns whether the policy was
+/// delivered.
 pub(super) async fn deliver(
     policy: &ObservedPolicy,
     parsed: &LockPolicy,
     context: &Context,
 ) -> Result<Delivery, ApplyError> {
-    let (namespace, name) = (policy.namespace(), policy.name());
+    let namespace = policy.namespace();
+    let name = policy.name();
     let holders = context.holders(namespace, name);
     let names = [record::name(name), render::name(name)];
+
+    // Plan against the cache first, which needs no API calls if nothing has to change.
     let mut stored = names
         .each_ref()
         .map(|name| context.config_map(namespace, name));
-    let (delivery, wanted) = plan(policy, parsed, &stored, holders.clone());
-    if stored.iter().zip(&wanted).all(is_current) {
+    let (delivery, desired) = plan(policy, parsed, &stored, holders.clone());
+    if stored.iter().zip(&desired).all(is_current) {
         return Ok(delivery);
     }
-    // The cache may lack a record that was written a moment ago, and it lacks the ConfigMaps of others.
+
+    // Read the ConfigMaps from the API server and plan again. The cache may be missing a record
+    // that was just written, and it never contains ConfigMaps that the operator did not create.
     for (stored, name) in stored.iter_mut().zip(&names) {
         *stored = context.writer.read(namespace, name).await?.map(Arc::new);
     }
-    let (delivery, wanted) = plan(policy, parsed, &stored, holders);
-    let basis = Basis {
+    let (delivery, desired) = plan(policy, parsed, &stored, holders);
+
+    let expected = Basis {
         namespace,
         name,
         cached: Some(policy),
     };
-    for pair in stored.iter().zip(&wanted) {
+    for pair in stored.iter().zip(&desired) {
         match pair {
             _ if is_current(pair) => {}
-            (stored, Some(wanted)) => context.writer.put(basis, stored.as_deref(), wanted).await?,
-            (Some(stored), None) => context.writer.remove(basis, stored).await?,
+            (stored, Some(desired)) => {
+                context
+                    .writer
+                    .put(expected, stored.as_deref(), desired)
+                    .await?;
+            }
+            (Some(stored), None) => context.writer.remove(expected, stored).await?,
             (None, None) => {}
         }
     }
+
     Ok(delivery)
 }
 
-/// Decides how the ConfigMaps should be.
+/// Decides whether the policy can be delivered, and returns the desired state of its ConfigMaps.
+/// `None` means that a ConfigMap should not exist.
 fn plan(
     policy: &ObservedPolicy,
     parsed: &LockPolicy,
@@ -68,37 +85,46 @@ fn plan(
         let config_map = foreign.name_any();
         return (Delivery::Foreign { config_map }, stored.clone());
     }
+
     let [recorded, rendered] = stored;
-    // A new pod can read the ConfigMap for as long as it exists, so a move begins with its deletion.
+    // A new pod can read the ConfigMap for as long as it exists, so the wait for a handover starts
+    // only once the ConfigMap has been deleted.
     if rendered.is_some() {
         holders.quiet = Duration::ZERO;
     }
+
     let uid = policy.metadata.uid.as_deref().unwrap_or_default();
     let record = recorded.as_deref().and_then(Record::read);
     let mounted = rendered.as_deref().and_then(Record::of_rendered);
-    // The first one that is of another policy, else the first one.
-    let earlier = record.iter().chain(&mounted);
-    let earlier = earlier.min_by_key(|earlier| earlier.uid == uid);
-    let map = |record: &Record| Arc::new(record.config_map(policy.namespace(), policy.name()));
+    // Prefer a record that belongs to a different policy (another uid). Otherwise, prefer the
+    // stored record to the one derived from the mounted ConfigMap.
+    let earlier = record
+        .iter()
+        .chain(&mounted)
+        .min_by_key(|earlier| earlier.uid == uid);
+
+    let to_map = |record: &Record| Arc::new(record.config_map(policy.namespace(), policy.name()));
     match decide(uid, &parsed.spec.place(), earlier, &holders) {
-        Handover::Forbidden(why) => (Delivery::Withheld(why), stored.clone()),
+        Handover::Forbidden(reason) => (Delivery::Withheld(reason), stored.clone()),
         Handover::Wait(wait) if earlier == record.as_ref() => {
             (Delivery::HeldBack(wait), [recorded.clone(), None])
         }
-        // The ConfigMap is the only trace of the earlier policy.
-        Handover::Wait(wait) => (Delivery::HeldBack(wait), [earlier.map(map), None]),
+        // The mounted ConfigMap is the only trace of the earlier policy, so write a record before
+        // deleting it.
+        Handover::Wait(wait) => (Delivery::HeldBack(wait), [earlier.map(to_map), None]),
         Handover::Allowed => {
             let record = Record::of(policy, parsed, record.as_ref());
             let rendered = Arc::new(render::config_map(policy));
-            let maps = [record.as_ref().map(map), Some(rendered)];
+            let maps = [record.as_ref().map(to_map), Some(rendered)];
             (Delivery::Rendered, maps)
         }
     }
 }
 
+/// Returns whether a `(stored, desired)` pair of ConfigMaps needs no write.
 fn is_current(pair: (&Option<Arc<ConfigMap>>, &Option<Arc<ConfigMap>>)) -> bool {
     match pair {
-        (Some(stored), Some(wanted)) => render::is_current(stored, wanted),
-        (stored, wanted) => stored.is_none() && wanted.is_none(),
+        (Some(stored), Some(desired)) => render::is_current(stored, desired),
+        (stored, desired) => stored.is_none() && desired.is_none(),
     }
 }

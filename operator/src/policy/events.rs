@@ -7,25 +7,33 @@ use pawl_crds::{
     conditions::{READY, reasons},
 };
 
-/// Longest note that the API server accepts, in bytes.
+/// The maximum length of an event's note that the API server accepts.
 const MAX_NOTE_BYTES: usize = 1024;
-/// Reasons without an event, because every rollout causes them.
+/// Reasons that produce no event, because they occur in every rollout.
 const TRANSIENT: [&str; 3] = [reasons::UNKNOWN, reasons::PENDING, reasons::NO_PODS];
 
-/// The events for a change of status. `Ready` has none, because it follows from the other conditions.
+/// Returns the events for a status change: one for each condition that is new, has changed its
+/// status, or is still false for a different reason. `Ready` produces no event, because it is
+/// derived from the other conditions.
 pub(super) fn of(before: &LockPolicyStatus, after: &LockPolicyStatus) -> Vec<Event> {
-    let turned = |condition: &&Condition| {
-        let last = before
+    let needs_event = |condition: &&Condition| {
+        let previous = before
             .conditions
             .iter()
-            .find(|last| last.type_ == condition.type_);
-        let is_new = last.is_none_or(|last| {
-            last.status != condition.status
-                || (condition.status == "False" && last.reason != condition.reason)
+            .find(|previous| previous.type_ == condition.type_);
+        let is_new = previous.is_none_or(|previous| {
+            previous.status != condition.status
+                || (condition.status == "False" && previous.reason != condition.reason)
         });
         is_new && condition.type_ != READY && !TRANSIENT.contains(&condition.reason.as_str())
     };
-    after.conditions.iter().filter(turned).map(event).collect()
+
+    after
+        .conditions
+        .iter()
+        .filter(needs_event)
+        .map(event)
+        .collect()
 }
 
 fn event(condition: &Condition) -> Event {
@@ -34,6 +42,7 @@ fn event(condition: &Condition) -> Event {
         note = format!("{note}: {}", condition.message);
     }
     note.truncate(note.floor_char_boundary(MAX_NOTE_BYTES));
+
     Event {
         type_: if condition.status == "True" {
             EventType::Normal

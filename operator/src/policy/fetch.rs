@@ -1,4 +1,4 @@
-//! Reads `/status` from a sidecar's admin server.
+//! Fetches `/status` from a sidecar's admin server.
 
 use std::{net::SocketAddr, time::Duration};
 
@@ -12,16 +12,18 @@ use hyper_util::{
 
 use super::report::{self, Report, ReportError};
 
-/// Timeout of a request.
+/// The timeout of a whole request, including connecting and reading the body.
 const TIMEOUT: Duration = Duration::from_secs(2);
-/// Longest answer, in bytes. A sidecar serves at most 16 policies.
+/// The maximum size of a response body. This is ample, because a sidecar serves at most 16
+/// policies.
 const MAX_ANSWER_BYTES: usize = 256 * 1024;
 
-/// The HTTP client. It keeps no idle connections, because the admin server closes them. Cheap to clone.
+/// An HTTP client for the sidecars' `/status` endpoint. It keeps no idle connections, because the
+/// admin server closes them. Cheap to clone.
 #[derive(Clone, Debug)]
 pub(super) struct Fetch(Client<HttpConnector, Empty<Bytes>>);
 
-/// Why a sidecar's status could not be read.
+/// The reason why a sidecar's status could not be fetched.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum FetchError {
     #[error("cannot be reached: {0}")]
@@ -42,29 +44,35 @@ impl Fetch {
         Self(builder.pool_max_idle_per_host(0).build_http())
     }
 
-    /// Reads the report of the pod `name`, whose sidecar listens at `address`. Cancel safe.
+    /// Fetches the report of the pod `name`, whose sidecar listens on `address`. Cancel safe.
     pub(super) async fn report(
         &self,
         address: SocketAddr,
         namespace: &str,
         name: &str,
     ) -> Result<Report, FetchError> {
-        let answer = tokio::time::timeout(TIMEOUT, self.status(address)).await;
-        let answer = answer.map_err(|_| FetchError::Timeout)??;
-        Ok(report::parse(&answer, namespace, name)?)
+        let body = tokio::time::timeout(TIMEOUT, self.status(address))
+            .await
+            .map_err(|_| FetchError::Timeout)??;
+        Ok(report::parse(&body, namespace, name)?)
     }
 
     async fn status(&self, address: SocketAddr) -> Result<Bytes, FetchError> {
         let request = Request::get(format!("http://{address}/status"))
             .header(header::CONNECTION, "close")
             .body(Empty::new())
-            .expect("an address is an authority");
-        let answer = self.0.request(request).await;
-        let answer = answer.map_err(FetchError::Unreachable)?;
-        if answer.status() != http::StatusCode::OK {
-            return Err(FetchError::Status(answer.status()));
+            .expect("a socket address is a valid URI authority");
+
+        let response = self
+            .0
+            .request(request)
+            .await
+            .map_err(FetchError::Unreachable)?;
+        if response.status() != http::StatusCode::OK {
+            return Err(FetchError::Status(response.status()));
         }
-        let body = Limited::new(answer.into_body(), MAX_ANSWER_BYTES);
+
+        let body = Limited::new(response.into_body(), MAX_ANSWER_BYTES);
         let body = body.collect().await.map_err(FetchError::Body)?;
         Ok(body.to_bytes())
     }

@@ -1,5 +1,6 @@
-//! Decides whether sidecars may have a policy now, or have to wait because an earlier policy of the same name may
-//! still be in use at another server (law 12 in `ARCHITECTURE.md`).
+//! Decides whether a policy can be delivered to sidecars now, or has to wait because an earlier
+//! policy with the same name may still be in use on another server (invariant: One backend for each
+//! key).
 
 use std::time::Duration;
 
@@ -7,45 +8,50 @@ use pawl_crds::{ApiDuration, Purpose, StorageLocation};
 
 use super::record::Record;
 
-/// The decision.
+/// Whether and when a policy may be delivered to sidecars.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Handover {
-    /// Sidecars may have the policy.
+    /// The policy may be delivered now.
     Allowed,
-    /// Sidecars may have the policy later.
+    /// The policy must wait until the earlier policy is no longer in use.
     Wait(Wait),
-    /// Sidecars must never have it: the edit would move the keys of a policy for `Correctness`. The API server
-    /// refuses such edits, unless an older version of the CRD is installed.
+    /// This version must never be delivered, because the edit would move the keys of a
+    /// `Correctness` policy. The string lists the violations. The API server rejects such edits
+    /// itself, unless an older version of the CRD is installed.
     Forbidden(String),
 }
 
-/// The condition for a policy that has to wait.
+/// What a held-back policy is waiting for.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Wait {
-    /// Names of the pods that still use the earlier policy, or do not answer.
+    /// The names of the pods that still use the earlier policy or do not respond.
     pub pods: Vec<String>,
-    /// Time until the leases of ended pods have expired.
+    /// The time remaining until the leases of terminated pods have expired.
     pub left: Duration,
-    /// The longest ttl of the earlier policy: how long a lease can outlive its pod.
+    /// The maximum ttl of the earlier policy, which is how long a lease can outlive its pod.
     pub max_ttl: ApiDuration,
 }
 
-/// The pods that may hold leases of a policy of this name.
+/// The pods that may hold leases under any policy with a given name.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Holders {
-    /// Pods whose sidecar reports a policy of this name.
+    /// The pods whose sidecar reports a policy with that name.
     pub using: Vec<String>,
-    /// Pods whose sidecar does not answer.
+    /// The pods whose sidecar does not respond, or is behind and may have read the policy since its
+    /// last report.
     pub unresponsive: Vec<String>,
-    /// Time since the last such pod ended, but at most since the pods were first listed.
+    /// The time since the last possible holder terminated. It never exceeds the time since this
+    /// leader first listed the pods.
     pub quiet: Duration,
 }
 
 impl Holders {
-    /// The wait until no lease of the earlier policy can exist; none if that is so already.
+    /// Returns what has to be waited for until no lease of the earlier policy can exist, or `None`
+    /// if that is already the case.
     pub fn wait(&self, max_ttl: ApiDuration) -> Option<Wait> {
         let mut pods = [self.using.as_slice(), &self.unresponsive].concat();
         pods.sort();
+
         let left = max_ttl.as_std().saturating_sub(self.quiet);
         (!pods.is_empty() || !left.is_zero()).then_some(Wait {
             pods,
@@ -55,17 +61,17 @@ impl Holders {
     }
 }
 
-/// Decides for the policy with this `uid`, which keeps its keys at `place`. `earlier` is the last policy of the same
-/// name that sidecars were given.
+/// Decides whether the policy with this `uid`, which stores its keys at `location`, may be
+/// delivered. `earlier` describes the last policy with the same name that was delivered.
 pub fn decide(
     uid: &str,
-    place: &StorageLocation,
+    location: &StorageLocation,
     earlier: Option<&Record>,
     holders: &Holders,
 ) -> Handover {
     let Some(earlier) = earlier else {
-        // There are no records of policies for `Efficiency`, but their sidecars still report them.
-        return if place.purpose == Purpose::Correctness && !holders.using.is_empty() {
+        // `Efficiency` policies leave no record, but sidecars that still use one report it.
+        return if location.purpose == Purpose::Correctness && !holders.using.is_empty() {
             Handover::Wait(Wait {
                 pods: holders.using.clone(),
                 left: Duration::ZERO,
@@ -75,19 +81,27 @@ pub fn decide(
             Handover::Allowed
         };
     };
-    let forbidden = earlier.place.as_ref().map(|earlier| earlier.forbids(place));
-    if forbidden.as_ref().is_some_and(Vec::is_empty) {
+
+    // This is `None` if the earlier location is unreadable.
+    let violations = earlier
+        .place
+        .as_ref()
+        .map(|earlier| earlier.forbids(location));
+    if violations.as_ref().is_some_and(Vec::is_empty) {
         return Handover::Allowed;
     }
+
+    // The policy was edited rather than recreated, so waiting would not help.
     if earlier.uid == uid {
-        let texts = forbidden.iter().flatten().map(ToString::to_string);
-        let text = texts.collect::<Vec<_>>().join("; ");
-        return if text.is_empty() {
+        let messages = violations.iter().flatten().map(ToString::to_string);
+        let message = messages.collect::<Vec<_>>().join("; ");
+        return if message.is_empty() {
             Handover::Allowed
         } else {
-            Handover::Forbidden(text)
+            Handover::Forbidden(message)
         };
     }
+
     match holders.wait(earlier.max_ttl) {
         Some(wait) => Handover::Wait(wait),
         None => Handover::Allowed,

@@ -1,4 +1,4 @@
-//! Looks up policies and annotations of namespaces for the webhook.
+//! Looks up policies and namespace annotations for the webhook.
 
 use std::{collections::HashMap, sync::Arc, time::Duration};
 
@@ -16,23 +16,26 @@ use pawl_lock::Instant;
 use super::{ObservedPolicy, observed::parse_policy};
 use crate::inject::{self, Annotations};
 
-/// Timeout of a read from the API server. The whole review has five seconds.
+/// The timeout of a read from the API server. It must fit well within the five seconds that a whole
+/// admission review may take.
 const TIMEOUT: Duration = Duration::from_millis(1500);
 
-/// How long the annotations of a namespace are kept, so that they are not read for each of its pods.
+/// How long a namespace's annotations are cached, so that they are not read again for every pod.
 const MAX_AGE: Duration = Duration::from_mins(1);
 
-/// Finds policies in the watch caches, or at the API server.
+/// Looks up policies in the watch caches, and falls back to the API server for those that a watch
+/// has not delivered yet.
 pub struct Lookup {
     client: Client,
     watched: Vec<Store<ObservedPolicy>>,
     clock: Clock,
-    /// Annotations by namespace, and when they were read.
+    /// The cached annotations of each namespace, with the time at which they were read.
     namespaces: Mutex<HashMap<String, (Instant, Annotations)>>,
 }
 
 impl Lookup {
-    /// Searches these caches, one for each watched namespace.
+    /// Creates a lookup that searches `policy_caches`, which has one cache for each watched
+    /// namespace.
     pub fn new(client: Client, watched: Vec<Store<ObservedPolicy>>, clock: Clock) -> Self {
         Self {
             client,
@@ -45,8 +48,11 @@ impl Lookup {
 
 impl inject::Policies for Lookup {
     fn get(&self, namespace: &str, name: &str) -> Option<Arc<LockPolicy>> {
-        let wanted = ObjectRef::<ObservedPolicy>::new(name).within(namespace);
-        let policy = self.watched.iter().find_map(|store| store.get(&wanted))?;
+        let reference = ObjectRef::<ObservedPolicy>::new(name).within(namespace);
+        let policy = self
+            .watched
+            .iter()
+            .find_map(|store| store.get(&reference))?;
         parse_policy(&policy).ok()
     }
 
@@ -59,14 +65,10 @@ impl inject::Policies for Lookup {
             if let Some(policy) = self.get(namespace, name) {
                 return Some(policy);
             }
+
             let api: Api<ObservedPolicy> = Api::namespaced(self.client.clone(), namespace);
             let policy = read(api.get_opt(name)).await.inspect_err(|error| {
-                tracing::warn!(
-                    namespace,
-                    policy = name,
-                    error,
-                    "a policy could not be read"
-                );
+                tracing::warn!(namespace, policy = name, error, "failed to read a policy");
             });
             parse_policy(&policy.ok()??).ok()
         })
@@ -75,33 +77,35 @@ impl inject::Policies for Lookup {
     fn annotations<'a>(&'a self, namespace: &'a str) -> BoxFuture<'a, Option<Annotations>> {
         Box::pin(async move {
             let now = self.clock.now();
-            let is_fresh = |read: &Instant| now.saturating_since(*read) < MAX_AGE;
-            let kept = self.namespaces.lock().get(namespace).cloned();
-            if let Some((_, annotations)) = kept.filter(|(read, _)| is_fresh(read)) {
+            let is_fresh = |read_at: &Instant| now.saturating_since(*read_at) < MAX_AGE;
+            let cached = self.namespaces.lock().get(namespace).cloned();
+            if let Some((_, annotations)) = cached.filter(|(read_at, _)| is_fresh(read_at)) {
                 return Some(annotations);
             }
+
             let api: Api<Namespace> = Api::all(self.client.clone());
-            let found = read(api.get_metadata(namespace))
+            let result = read(api.get_metadata(namespace))
                 .await
                 .inspect_err(|error| {
                     tracing::warn!(
                         namespace,
                         error,
-                        "a namespace could not be read, so Linkerd captures the admin port"
+                        "failed to read a namespace, so Linkerd will intercept the admin port"
                     );
                 });
-            let annotations = found.ok()?.metadata.annotations.unwrap_or_default();
+            let annotations = result.ok()?.metadata.annotations.unwrap_or_default();
+
             let mut namespaces = self.namespaces.lock();
-            namespaces.retain(|_, (read, _)| is_fresh(read));
+            namespaces.retain(|_, (read_at, _)| is_fresh(read_at));
             namespaces.insert(namespace.to_owned(), (now, annotations.clone()));
             Some(annotations)
         })
     }
 }
 
-async fn read<T>(call: impl Future<Output = kube::Result<T>>) -> Result<T, String> {
-    match tokio::time::timeout(TIMEOUT, call).await {
-        Ok(answer) => answer.map_err(|error| error.to_string()),
+async fn read<T>(request: impl Future<Output = kube::Result<T>>) -> Result<T, String> {
+    match tokio::time::timeout(TIMEOUT, request).await {
+        Ok(result) => result.map_err(|error| error.to_string()),
         Err(_) => Err("the API server did not answer in time".to_owned()),
     }
 }
@@ -115,22 +119,28 @@ mod tests {
 
     #[tokio::test]
     async fn the_annotations_of_a_namespace_are_kept_for_a_minute() {
-        let (clock, hand) = Clock::manual();
-        let (api, client, serving) = FakeApi::new(clock.clone());
+        let (clock, clock_handle) = Clock::manual();
+        let (api, client, server) = FakeApi::new(clock.clone());
         let annotated = json!({"metadata": {"annotations": {"a": "b"}}});
         api.put("/api/v1/namespaces/shop", annotated);
         let lookup = Lookup::new(client, Vec::new(), clock);
+
         let reviews = async {
-            for (seconds, reads) in [(0, 1), (59, 0), (1, 1)] {
-                hand.advance(Duration::from_secs(seconds));
+            for (seconds, expected_reads) in [(0, 1), (59, 0), (1, 1)] {
+                clock_handle.advance(Duration::from_secs(seconds));
                 assert_eq!(lookup.annotations("shop").await.unwrap()["a"], "b");
-                assert_eq!(api.calls().len(), reads, "after {seconds} s more");
+                assert_eq!(
+                    api.calls().len(),
+                    expected_reads,
+                    "after another {seconds} s"
+                );
             }
             assert_eq!(lookup.annotations("bank").await, None);
         };
+
         tokio::select! {
             () = reviews => {}
-            () = serving => panic!("the API server ended"),
+            () = server => panic!("the API server stopped"),
         }
     }
 }

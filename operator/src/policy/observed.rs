@@ -8,12 +8,12 @@ use pawl_crds::{LockPolicy, LockPolicyStatus, names};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-/// A policy as stored by the API server. It is not validated, because the CRD that is installed may be older or newer
-/// than this program.
+/// A policy as stored by the API server. It is not validated on deserialization, because the
+/// installed CRD may be older or newer than this operator.
 #[derive(Resource, Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
 #[resource(inherit = LockPolicy)]
 pub struct ObservedPolicy {
-    /// The object's metadata.
+    /// The standard Kubernetes object metadata.
     pub metadata: ObjectMeta,
     /// The spec as raw JSON.
     #[serde(default)]
@@ -24,28 +24,29 @@ pub struct ObservedPolicy {
 }
 
 impl ObservedPolicy {
-    /// The namespace; never empty in objects of an API server.
+    /// Returns the namespace, which is never empty for an object from the API server.
     pub fn namespace(&self) -> &str {
         self.metadata.namespace.as_deref().unwrap_or_default()
     }
 
-    /// The name; never empty in objects of an API server.
+    /// Returns the name, which is never empty for an object from the API server.
     pub fn name(&self) -> &str {
         self.metadata.name.as_deref().unwrap_or_default()
     }
 
-    /// The generation, which the API server increments with each change of the spec.
+    /// Returns the generation, which the API server increments whenever the spec changes.
     pub fn generation(&self) -> i64 {
         self.metadata.generation.unwrap_or_default()
     }
 
-    /// The status. One that cannot be parsed counts as empty and is written again.
+    /// Returns the parsed status. A status that cannot be parsed is treated as empty, so it gets
+    /// rewritten.
     pub fn status(&self) -> LockPolicyStatus {
         serde_json::from_value(self.status.clone()).unwrap_or_default()
     }
 
-    /// The document that sidecars read. It leaves out the fields that change while the spec does not, such as the
-    /// status.
+    /// Returns the document that sidecars read. It omits the fields that can change without a
+    /// change to the spec, such as the status.
     pub fn document(&self) -> Value {
         json!({
             "apiVersion": names::API_VERSION,
@@ -63,13 +64,13 @@ impl ObservedPolicy {
 /// Parses and validates a raw policy.
 ///
 /// # Errors
-/// All violations in one text.
+/// Returns all violations, joined into one message.
 pub fn parse_policy(policy: &ObservedPolicy) -> Result<Arc<LockPolicy>, String> {
     match pawl_crds::validate(&policy.document()) {
         Ok(policy) => Ok(Arc::new(policy)),
         Err(violations) => {
-            let texts: Vec<_> = violations.iter().map(ToString::to_string).collect();
-            Err(texts.join("; "))
+            let messages: Vec<_> = violations.iter().map(ToString::to_string).collect();
+            Err(messages.join("; "))
         }
     }
 }

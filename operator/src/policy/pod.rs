@@ -1,4 +1,5 @@
-//! Reads from a pod which policies it names, and where its sidecar listens.
+//! Extracts what the operator needs to know from a pod, such as the policies that it references and
+//! the address of its sidecar.
 
 use std::{
     collections::BTreeSet,
@@ -17,29 +18,31 @@ use crate::inject::is_mesh_container;
 
 /// The termination grace period of a pod that does not set one.
 const USUAL_GRACE_PERIOD: Duration = Duration::from_secs(30);
-/// How long a kubelet may take to notice a deletion, and to kill containers after their grace period.
+/// How long a kubelet may take to notice a deletion and to kill the containers once their grace
+/// period has elapsed.
 const KUBELET_DELAY: Duration = Duration::from_secs(10);
 
 /// The state of a pod, as far as its sidecar is concerned.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum PodState {
-    /// It has no sidecar and never gets one, because the webhook did not see its creation.
+    /// The pod has no sidecar and will never get one, because the webhook did not see its creation.
     NoSidecar,
-    /// It has no IP address yet.
+    /// The pod has no IP address yet.
     Starting,
-    /// It has an address. The sidecar's admin server listens there.
+    /// The pod has an IP address, and the sidecar's admin server listens on this socket address.
     Running(SocketAddr),
-    /// Its containers have ended, or it is being deleted. It no longer counts in the status of its policies.
+    /// The pod's containers have terminated, or the pod is being deleted. It no longer counts
+    /// towards the status of its policies.
     Ended,
 }
 
-/// The label selector of the watch.
+/// Returns the label selector for the pods that opt in to injection.
 pub fn selector() -> String {
     format!("{}=true", labels::INJECT)
 }
 
-/// The policies that a pod names, at most [`MAX_POLICIES_PER_POD`]. The webhook refuses longer lists, but does not
-/// see every pod.
+/// Returns the names of the policies that a pod references, up to [`MAX_POLICIES_PER_POD`]. The
+/// webhook rejects longer lists, but it does not see every pod.
 pub fn policies(pod: &Pod) -> BTreeSet<&str> {
     let names = annotation(pod, annotations::POLICIES).unwrap_or_default();
     names
@@ -50,7 +53,7 @@ pub fn policies(pod: &Pod) -> BTreeSet<&str> {
         .collect()
 }
 
-/// The state of the pod.
+/// Derives a pod's state from its deletion timestamp, phase, containers and IP address.
 pub fn state(pod: &Pod) -> PodState {
     if pod.metadata.deletion_timestamp.is_some() || has_ended(pod) {
         return PodState::Ended;
@@ -58,6 +61,7 @@ pub fn state(pod: &Pod) -> PodState {
     if !has_sidecar(pod) {
         return PodState::NoSidecar;
     }
+
     let status = pod.status.as_ref();
     let address = status.and_then(|status| status.pod_ip.as_deref());
     match address.and_then(|address| address.parse::<IpAddr>().ok()) {
@@ -66,85 +70,107 @@ pub fn state(pod: &Pod) -> PodState {
     }
 }
 
-/// Whether the pod's sidecar may hold leases: from when the pod has a node or an address until all containers have
-/// ended. A pod that is being deleted may still hold some.
+/// Returns whether the pod's sidecar may hold leases. This is the case from when the pod has a node
+/// or an IP address until all of its containers have terminated, even while it is being deleted.
 pub fn may_lock(pod: &Pod) -> bool {
-    let (spec, status) = (pod.spec.as_ref(), pod.status.as_ref());
+    let spec = pod.spec.as_ref();
+    let status = pod.status.as_ref();
     let has_node = spec.is_some_and(|spec| spec.node_name.is_some());
     let has_address = status.is_some_and(|status| status.pod_ip.is_some());
     (has_node || has_address) && has_sidecar(pod) && !has_ended(pod)
 }
 
-/// Whether all containers have ended and will not restart.
+/// Returns whether all containers have terminated and will not be restarted.
 pub fn has_ended(pod: &Pod) -> bool {
     let status = pod.status.as_ref();
     let phase = status.and_then(|status| status.phase.as_deref());
     matches!(phase, Some("Succeeded" | "Failed"))
 }
 
-/// Since when the oldest process runs that may use the sidecar, or when the last one ended if none runs (RFC 3339, whole
-/// seconds). Returns `None` while no such container was restarted or waits for that.
+/// Returns the time of the application's restart, in RFC 3339 format with whole seconds.
+///
+/// This is the start time of the oldest running container that may use the sidecar. If none is
+/// running, it is the time at which the last one exited. Returns `None` unless at least one of
+/// these containers has been restarted or is waiting for a restart.
 pub fn restarted(pod: &Pod) -> Option<String> {
     let containers: Vec<_> = callers(pod.status.as_ref()?).collect();
-    if !containers.iter().any(|one| was_restarted(one)) {
+    if !containers.iter().any(|container| was_restarted(container)) {
         return None;
     }
-    let states = || containers.iter().filter_map(|one| one.state.as_ref());
-    let started = states().filter_map(|state| state.running.as_ref()?.started_at.as_ref());
-    let now = states().filter_map(|state| state.terminated.as_ref());
-    let before = containers.iter().filter_map(|one| last_end(one));
-    let ended = now.chain(before).filter_map(|end| end.finished_at.as_ref());
-    let since = started.min().or(ended.max())?;
+
+    let states = || {
+        containers
+            .iter()
+            .filter_map(|container| container.state.as_ref())
+    };
+    let start_times = states().filter_map(|state| state.running.as_ref()?.started_at.as_ref());
+    let current_exits = states().filter_map(|state| state.terminated.as_ref());
+    let previous_exits = containers
+        .iter()
+        .filter_map(|container| last_end(container));
+    let exit_times = current_exits
+        .chain(previous_exits)
+        .filter_map(|exit| exit.finished_at.as_ref());
+
+    let since = start_times.min().or(exit_times.max())?;
     Some(since.0.to_string())
 }
 
-/// The containers that may use the sidecar.
+/// Returns the statuses of the containers that may use the sidecar, which are all except the
+/// sidecar itself and those of service meshes.
 fn callers(status: &PodStatus) -> impl Iterator<Item = &ContainerStatus> {
     let lists = [
         &status.init_container_statuses,
         &status.container_statuses,
         &status.ephemeral_container_statuses,
     ];
-    let all = lists.into_iter().flatten().flatten();
-    all.filter(|one| one.name != SIDECAR_CONTAINER && !is_mesh_container(&one.name))
+    lists.into_iter().flatten().flatten().filter(|container| {
+        container.name != SIDECAR_CONTAINER && !is_mesh_container(&container.name)
+    })
 }
 
 fn was_restarted(container: &ContainerStatus) -> bool {
     last_end(container).is_some()
 }
 
-/// The end of the container's last run before the present one.
+/// Returns how the container's previous run terminated, if there was one.
 fn last_end(container: &ContainerStatus) -> Option<&ContainerStateTerminated> {
     container.last_state.as_ref()?.terminated.as_ref()
 }
 
-/// How long the containers of a deleted pod may still run. The kubelet deletes a pod after its containers have ended.
-/// `kubectl delete --force` deletes it before that, and then the kubelet gives the containers their grace period.
+/// Returns how long the containers of a deleted pod may keep running.
+///
+/// Normally the pod object is removed only after its containers have terminated.
+/// `kubectl delete --force` removes it earlier, and the kubelet then still gives the containers
+/// their grace period.
 pub fn linger(pod: &Pod) -> Duration {
     if has_ended(pod) {
         return Duration::ZERO;
     }
-    let spec = pod.spec.as_ref();
-    let seconds = spec.and_then(|spec| spec.termination_grace_period_seconds);
-    let seconds = seconds.and_then(|seconds| u64::try_from(seconds).ok());
+
+    let seconds = pod
+        .spec
+        .as_ref()
+        .and_then(|spec| spec.termination_grace_period_seconds)
+        .and_then(|seconds| u64::try_from(seconds).ok());
     let grace_period = seconds.map_or(USUAL_GRACE_PERIOD, Duration::from_secs);
     grace_period.saturating_add(KUBELET_DELAY)
 }
 
-/// Namespace and name of the pod.
+/// Returns the pod's namespace and name, which are never empty for a pod from the API server.
 pub fn name(pod: &Pod) -> (&str, &str) {
     let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
     (namespace, pod.metadata.name.as_deref().unwrap_or_default())
 }
 
-/// The uid, which differs when a pod is recreated with the same name.
+/// Returns the pod's uid, which changes when a pod is recreated with the same name.
 pub fn uid(pod: &Pod) -> &str {
     pod.metadata.uid.as_deref().unwrap_or_default()
 }
 
 /// Removes the fields that the operator does not read, to save memory in large clusters.
 pub fn trim(pod: &mut Pod) {
-    let ours = [
+    let needed_annotations = [
         annotations::POLICIES,
         annotations::ADMIN_PORT,
         annotations::POLICY_SUM,
@@ -153,8 +179,9 @@ pub fn trim(pod: &mut Pod) {
     pod.metadata.labels = None;
     pod.metadata.owner_references = None;
     if let Some(kept) = &mut pod.metadata.annotations {
-        kept.retain(|name, _| ours.contains(&name.as_str()));
+        kept.retain(|name, _| needed_annotations.contains(&name.as_str()));
     }
+
     pod.spec = pod.spec.take().map(|spec| {
         let mut sidecars = spec.init_containers.unwrap_or_default();
         sidecars.retain(|container| container.name == SIDECAR_CONTAINER);
@@ -171,8 +198,9 @@ pub fn trim(pod: &mut Pod) {
             ..PodSpec::default()
         }
     });
+
     pod.status = pod.status.take().map(|status| {
-        // Read by `restarted`, which needs them after a restart only.
+        // `restart_time` needs the container statuses, but only after a restart.
         let is_restarted = callers(&status).any(was_restarted);
         let containers = is_restarted.then(|| callers(&status).cloned().collect());
         PodStatus {
@@ -199,7 +227,7 @@ fn admin_port(pod: &Pod) -> u16 {
         .unwrap_or(DEFAULT_ADMIN_PORT)
 }
 
-/// The value of an annotation.
+/// Returns the value of the pod's annotation `name`, if it is set.
 pub fn annotation<'a>(pod: &'a Pod, name: &str) -> Option<&'a str> {
     let annotations = pod.metadata.annotations.as_ref()?;
     annotations.get(name).map(String::as_str)

@@ -1,62 +1,75 @@
-//! Remembers where a policy for `Correctness` keeps its keys, also after the policy was deleted.
+//! Records where a `Correctness` policy stores its keys, in a form that outlives the policy.
 //!
-//! A policy can be deleted and recreated with another server, while sidecars still hold leases at the first one.
-//! To see that, the operator has to know where the deleted policy kept its keys. The ConfigMap that sidecars mount
-//! does not help, because it is garbage-collected with the policy. So the operator keeps a second, small ConfigMap
-//! without an owner, and deletes it when no lease of the policy can exist. A finalizer on the policy would do the
-//! same, but then a namespace could not be deleted while the operator is gone.
+//! A policy can be deleted and recreated with a different server while sidecars still hold leases
+//! on the first one. To detect this, the operator must know where the deleted policy stored its
+//! keys. The ConfigMap that sidecars mount is no help, because it is garbage-collected with the
+//! policy.
+//!
+//! The operator therefore keeps a second, small ConfigMap that has no owner, and deletes it once no
+//! lease of the policy can exist. A finalizer on the policy would achieve the same, but it would
+//! block the deletion of a namespace whenever the operator is not running.
 
 use k8s_openapi::api::core::v1::ConfigMap;
 use pawl_crds::{ApiDuration, LockPolicy, Purpose, StorageLocation, names::labels};
 
 use super::{ObservedPolicy, render};
 
-/// The dot keeps this name apart from the ConfigMaps of all other policies, because names of policies have none.
+/// The suffix of a record's name. Policy names cannot contain a dot, so a record never collides
+/// with the ConfigMap of another policy.
 const SUFFIX: &str = ".place";
 
-/// The last policy of a name that sidecars were given.
+/// Describes the last policy with a given name that was delivered to sidecars.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Record {
-    /// The policy's uid, which differs when a policy is recreated with the same name.
+    /// The policy's uid, which changes when a policy is recreated with the same name.
     pub uid: String,
-    /// Where the policy keeps its keys; none if a newer operator wrote a format that this one cannot read.
+    /// Where the policy stores its keys, or `None` if a newer operator wrote a format that this one
+    /// cannot read.
     pub place: Option<StorageLocation>,
-    /// The longest ttl that a lease of the policy can have.
+    /// The maximum ttl that a lease of the policy can have.
     pub max_ttl: ApiDuration,
 }
 
-/// The name of a policy's record.
+/// Returns the name of the ConfigMap that stores a policy's record.
 pub fn name(policy: &str) -> String {
     format!("{}{SUFFIX}", render::name(policy))
 }
 
-/// The policy whose record a ConfigMap is, if it is one.
+/// Returns the name of the policy that `map` is the record of, or `None` if `map` is not a record.
 pub fn policy_of(map: &ConfigMap) -> Option<&str> {
     let policy = map.metadata.labels.as_ref()?.get(labels::POLICY)?;
     (map.metadata.name.as_deref() == Some(name(policy).as_str())).then_some(policy)
 }
 
 impl Record {
-    /// The record for a policy that sidecars are given; none unless it is for `Correctness`. `before` is the current
-    /// record: its ttl is kept if it is longer, because leases may still have it.
+    /// Builds the record for a policy that is being delivered. Returns `None` unless its purpose is
+    /// `Correctness`.
+    ///
+    /// `previous` is the existing record. If it belongs to the same policy and has a longer maximum
+    /// ttl, that ttl is kept, because existing leases may still use it.
     pub fn of(
         observed: &ObservedPolicy,
         policy: &LockPolicy,
-        before: Option<&Self>,
+        previous: Option<&Self>,
     ) -> Option<Self> {
         let uid = observed.metadata.uid.clone().unwrap_or_default();
-        let longest = before
-            .filter(|before| before.uid == uid)
-            .map(|before| before.max_ttl);
+        let previous_max_ttl = previous
+            .filter(|previous| previous.uid == uid)
+            .map(|previous| previous.max_ttl);
+
         (policy.spec.purpose == Purpose::Correctness).then(|| Self {
             uid,
             place: Some(policy.spec.place()),
-            max_ttl: policy.spec.lease.max_ttl.max(longest.unwrap_or_default()),
+            max_ttl: policy
+                .spec
+                .lease
+                .max_ttl
+                .max(previous_max_ttl.unwrap_or_default()),
         })
     }
 
-    /// A record made from the ConfigMap that sidecars mount. It serves where no record exists, because the policy was
-    /// for `Efficiency` or an older operator rendered it.
+    /// Derives a record from the ConfigMap that sidecars mount. This covers the policies that have
+    /// no stored record, because their purpose was `Efficiency` or an older operator rendered them.
     pub fn of_rendered(map: &ConfigMap) -> Option<Self> {
         let policy = pawl_crds::parse(map.data.as_ref()?.values().next()?).ok()?;
         Some(Self {
@@ -66,22 +79,24 @@ impl Record {
         })
     }
 
-    /// Reads a record from its ConfigMap.
+    /// Parses a stored record. Returns `None` if the uid or the maximum ttl is missing or
+    /// malformed.
     pub fn read(map: &ConfigMap) -> Option<Self> {
         let field = |name: &str| map.data.as_ref()?.get(name).map(String::as_str);
         Some(Self {
             uid: field("uid")?.to_owned(),
-            place: field("place").and_then(|place| serde_json::from_str(place).ok()),
+            place: field("place").and_then(|json| serde_json::from_str(json).ok()),
             max_ttl: field("maxTtl")?.parse().ok()?,
         })
     }
 
-    /// The ConfigMap that stores the record.
+    /// Returns the ConfigMap that stores this record.
     pub fn config_map(&self, namespace: &str, policy: &str) -> ConfigMap {
-        let place = serde_json::to_string(&self.place).expect("plain data is always JSON");
+        let location = serde_json::to_string(&self.place)
+            .expect("a storage location always serializes to JSON");
         let data = [
             ("uid".to_owned(), self.uid.clone()),
-            ("place".to_owned(), place),
+            ("place".to_owned(), location),
             ("maxTtl".to_owned(), self.max_ttl.to_string()),
         ];
         render::labelled(name(policy), namespace, policy, data.into())

@@ -9,31 +9,33 @@ use sha2::{Digest as _, Sha256};
 
 use super::ObservedPolicy;
 
-/// The name of a policy's ConfigMap. It has at most 75 characters, because a policy's name has at most 63.
+/// Returns the name of a policy's ConfigMap. It has at most 75 characters, because a policy's name
+/// has at most 63.
 pub fn name(policy: &str) -> String {
     format!("pawl-policy-{policy}")
 }
 
-/// The label selector of the watch.
+/// Returns the label selector for the ConfigMaps that the operator manages.
 pub fn selector() -> String {
     format!("{}={FIELD_MANAGER}", labels::MANAGED_BY)
 }
 
-/// Whether the operator has created a ConfigMap.
+/// Returns whether `map` is labeled as managed by the operator.
 pub fn is_ours(map: &ConfigMap) -> bool {
     map.labels().get(labels::MANAGED_BY).map(String::as_str) == Some(FIELD_MANAGER)
 }
 
-/// The policy that a ConfigMap was rendered from; none if the operator did not create it.
+/// Returns the name of the policy that `map` was rendered from, or `None` if it is not a ConfigMap
+/// that the operator rendered.
 pub fn policy_of(map: &ConfigMap) -> Option<&str> {
     let policy = map.labels().get(labels::POLICY)?;
     (is_ours(map) && map.name_any() == name(policy)).then_some(policy)
 }
 
-/// The ConfigMap of a policy.
+/// Renders the ConfigMap for a policy. It contains a single file, `<policy>.yaml`.
 pub fn config_map(policy: &ObservedPolicy) -> ConfigMap {
-    let document =
-        serde_yaml::to_string(&policy.document()).expect("JSON with text keys is always YAML");
+    let document = serde_yaml::to_string(&policy.document())
+        .expect("JSON with string keys always serializes to YAML");
     let data = [(format!("{}.yaml", policy.name()), document)];
     let mut map = labelled(
         name(policy.name()),
@@ -41,13 +43,14 @@ pub fn config_map(policy: &ObservedPolicy) -> ConfigMap {
         policy.name(),
         data.into(),
     );
-    // The owner reference lets the garbage collector delete the ConfigMap with the policy. A finalizer could block the
-    // deletion of a namespace.
+
+    // The owner reference makes the garbage collector delete the ConfigMap along with the policy. A
+    // finalizer is not used, because it could block the deletion of a namespace.
     map.metadata.owner_references = policy.owner_ref(&()).map(|owner| vec![owner]);
     map
 }
 
-/// A ConfigMap with the labels of the operator and of a policy.
+/// Builds a ConfigMap with the labels that identify the operator and `policy`.
 pub fn labelled(
     name: String,
     namespace: &str,
@@ -59,6 +62,7 @@ pub fn labelled(
         (labels::POLICY, policy),
     ];
     let labels = labels.map(|(name, value)| (name.to_owned(), value.to_owned()));
+
     ConfigMap {
         metadata: ObjectMeta {
             name: Some(name),
@@ -71,35 +75,38 @@ pub fn labelled(
     }
 }
 
-/// Whether a ConfigMap has everything that is `wanted`. Labels that others added are ignored.
-pub fn is_current(existing: &ConfigMap, wanted: &ConfigMap) -> bool {
-    let is_there = |(name, value)| existing.labels().get(name) == Some(value);
-    existing.data == wanted.data
-        && existing.owner_references() == wanted.owner_references()
-        && wanted.labels().iter().all(is_there)
+/// Returns whether `existing` has the data, owners and labels of `desired`. Additional labels are
+/// ignored.
+pub fn is_current(existing: &ConfigMap, desired: &ConfigMap) -> bool {
+    let has_label = |(name, value)| existing.labels().get(name) == Some(value);
+    existing.data == desired.data
+        && existing.owner_references() == desired.owner_references()
+        && desired.labels().iter().all(has_label)
 }
 
-/// The uid of the policy that owns a ConfigMap.
+/// Returns the uid of the policy that owns `map`.
 pub fn owner(map: &ConfigMap) -> Option<&str> {
     let owners = map.metadata.owner_references.as_deref()?;
     owners.first().map(|owner| owner.uid.as_str())
 }
 
-/// The generation of the policy that a ConfigMap was rendered from.
+/// Returns the generation of the policy that `map` was rendered from.
 pub fn generation(map: &ConfigMap) -> Option<i64> {
     let document = map.data.as_ref()?.values().next()?;
     let document: serde_json::Value = serde_yaml::from_str(document).ok()?;
     document["metadata"]["generation"].as_i64()
 }
 
-/// A checksum of the ConfigMaps of a pod's policies, as 16 hexadecimal digits. Policies without a ConfigMap are
-/// included, so that the sum changes when one is created or deleted.
+/// Returns a checksum of the ConfigMaps of a pod's policies, as 16 hexadecimal digits. Policies
+/// without a ConfigMap are included, so the checksum changes when a ConfigMap is created or
+/// deleted.
 pub fn sum<'a>(rendered: impl IntoIterator<Item = (&'a str, Option<&'a ConfigMap>)>) -> String {
-    let mut sum = Sha256::new();
+    let mut hasher = Sha256::new();
     let mut add = |text: &str| {
-        sum.update(text.len().to_be_bytes());
-        sum.update(text);
+        hasher.update(text.len().to_be_bytes());
+        hasher.update(text);
     };
+
     for (policy, map) in rendered {
         add(policy);
         let data = map.and_then(|map| map.data.as_ref());
@@ -108,9 +115,10 @@ pub fn sum<'a>(rendered: impl IntoIterator<Item = (&'a str, Option<&'a ConfigMap
             add(text);
         }
     }
-    let mut first = [0; 8];
-    first.copy_from_slice(&sum.finalize()[..8]);
-    format!("{:016x}", u64::from_be_bytes(first))
+
+    let mut prefix = [0; 8];
+    prefix.copy_from_slice(&hasher.finalize()[..8]);
+    format!("{:016x}", u64::from_be_bytes(prefix))
 }
 
 #[cfg(test)]

@@ -1,7 +1,9 @@
-//! A sidecar's report on its policies, read from its `/status` (`docs/development/operator.md`).
+//! Parses a sidecar's report on its policies from its `/status` response, which is described in
+//! `docs/development/operator.md`.
 //!
-//! A pod may answer anything, so its report is not trusted: it affects only what the status says of this pod, texts
-//! are cut to what a condition may hold, and unknown fields are ignored.
+//! A pod can respond with anything, so reports are not trusted. A report affects only what the
+//! status says about that pod, strings are sanitized to fit in a condition, and unknown fields are
+//! ignored.
 
 use std::collections::BTreeMap;
 
@@ -11,71 +13,73 @@ use pawl_crds::{
 };
 use serde::Deserialize;
 
-/// Longest message that is copied into a condition, in characters.
+/// The maximum length of a message that is copied into a condition.
 const MAX_MESSAGE_CHARS: usize = 256;
-/// Longest reason that is copied into a condition, in bytes.
+/// The maximum length of a reason that is copied into a condition.
 const MAX_REASON_BYTES: usize = 64;
 
-/// The report of one sidecar.
+/// What one sidecar reports about the policies in its pod's namespace.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Report {
-    /// The report on each policy, by the policy's name.
+    /// The report on each policy, keyed by policy name.
     pub policies: BTreeMap<String, PolicyReport>,
 }
 
-/// The report on one policy.
+/// What a sidecar reports about one policy.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct PolicyReport {
     /// The newest generation that the sidecar has read.
     pub read: Option<i64>,
-    /// The generation that the sidecar serves.
+    /// The generation that the sidecar is serving. It differs from the one that was read if the
+    /// sidecar has not applied that one.
     pub served: Option<i64>,
-    /// How the sidecar serves it.
+    /// Whether the sidecar is serving the policy, and if not, why.
     pub state: ServingState,
     /// Whether the sidecar accepted the newest generation.
     pub accepted: Verdict,
-    /// Whether the sidecar can lock with the backend.
+    /// Whether the sidecar can acquire locks on the policy's backend.
     pub backend: Verdict,
 }
 
-/// How a sidecar serves a policy.
+/// The state of a policy in a sidecar.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Deserialize)]
 pub enum ServingState {
-    /// It serves the policy.
+    /// The sidecar is serving the policy.
     Serving,
-    /// It does not serve the policy, because no version of it was ever valid.
+    /// The sidecar has refused the policy and is not serving it.
     Refused,
-    /// It waits until leases on the previous backend have ended.
+    /// The sidecar is waiting for the leases on the previous backend to end.
     Switching,
-    /// The policy was deleted, but leases of it still exist.
+    /// The policy was deleted, but some of its leases still exist.
     Removed,
-    /// A state that only other versions of the sidecar know.
+    /// A state from another version of the sidecar that this operator does not know.
     #[serde(other)]
     Other,
 }
 
-/// A condition without its times.
+/// The status, reason and message of a Kubernetes condition.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Verdict {
-    /// Whether the condition is true; none if that is unknown.
+    /// Whether the condition is true, or `None` if its status is `Unknown`.
     pub is_true: Option<bool>,
-    /// The reason, in one word.
+    /// The machine-readable reason, such as `Unreachable`.
     pub reason: String,
-    /// The message for people.
+    /// The human-readable message.
     pub message: String,
 }
 
-/// Why an answer is not the report of the pod that was asked.
+/// The reason why a response is not a valid report from the polled pod.
 #[derive(Debug, thiserror::Error)]
 pub enum ReportError {
-    /// It does not have the format of a sidecar's status.
+    /// The response does not have the format of a sidecar's status.
     #[error("the answer is not a sidecar's status: {0}")]
     Unreadable(#[from] serde_json::Error),
-    /// The address belongs to another pod now.
+    /// The response came from a different pod, which has taken over the IP address.
     #[error("the address belongs to another pod")]
     Foreign,
 }
 
+/// The fields of the `/status` response that the operator reads.
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
 struct Document {
@@ -83,6 +87,7 @@ struct Document {
     policies: Vec<Row>,
 }
 
+/// One element of `policies` in the `/status` response.
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
 struct Row {
@@ -105,37 +110,44 @@ struct Condition {
     message: String,
 }
 
-/// Parses the answer of the sidecar of the pod `name` in `namespace`.
+/// Parses the `/status` response from the sidecar of the pod `name` in `namespace`. Policies from
+/// other namespaces are ignored.
 ///
 /// # Errors
-/// [`ReportError`].
-pub fn parse(answer: &[u8], namespace: &str, name: &str) -> Result<Report, ReportError> {
-    let document: Document = serde_json::from_slice(answer)?;
+/// Returns a [`ReportError`] if the response is malformed or comes from a different pod.
+pub fn parse(body: &[u8], namespace: &str, name: &str) -> Result<Report, ReportError> {
+    let document: Document = serde_json::from_slice(body)?;
     if document.identity != name {
         return Err(ReportError::Foreign);
     }
-    let rows = document.policies.into_iter();
-    let policies = rows
-        .filter(|row| row.namespace == namespace)
+
+    let policies = document
+        .policies
+        .into_iter()
+        .filter(|entry| entry.namespace == namespace)
         .take(MAX_POLICIES_PER_POD)
-        .map(|row| (row.name.clone(), row.into()));
+        .map(|entry| (entry.name.clone(), entry.into()));
     Ok(Report {
         policies: policies.collect(),
     })
 }
 
 impl From<Row> for PolicyReport {
-    fn from(row: Row) -> Self {
-        let verdict = |r#type: &str| {
-            let found = row.conditions.iter().find(|found| found.r#type == r#type);
+    fn from(entry: Row) -> Self {
+        let condition_state = |r#type: &str| {
+            let found = entry
+                .conditions
+                .iter()
+                .find(|condition| condition.r#type == r#type);
             found.map_or_else(|| Verdict::new(None, reasons::UNKNOWN, ""), Verdict::of)
         };
+
         Self {
-            accepted: verdict(ACCEPTED),
-            backend: verdict(BACKEND_READY),
-            read: row.generation,
-            served: row.observed_generation,
-            state: row.state,
+            accepted: condition_state(ACCEPTED),
+            backend: condition_state(BACKEND_READY),
+            read: entry.generation,
+            served: entry.observed_generation,
+            state: entry.state,
         }
     }
 }
@@ -149,6 +161,7 @@ impl Verdict {
         }
     }
 
+    /// Converts a condition from a sidecar, sanitizing its reason and message.
     fn of(condition: &Condition) -> Self {
         let is_true = match condition.status.as_str() {
             "True" => Some(true),
@@ -163,14 +176,16 @@ impl Verdict {
     }
 }
 
-/// The reason, or `Unknown` if the API server would refuse it in a condition.
+/// Returns `text` if it is a short alphanumeric word that the API server accepts as a condition's
+/// reason, and `Unknown` otherwise.
 fn word(text: &str) -> &str {
-    let fits = text.len() <= MAX_REASON_BYTES
+    let is_valid = text.len() <= MAX_REASON_BYTES
         && text.starts_with(|first: char| first.is_ascii_alphabetic())
         && text.bytes().all(|byte| byte.is_ascii_alphanumeric());
-    if fits { text } else { reasons::UNKNOWN }
+    if is_valid { text } else { reasons::UNKNOWN }
 }
 
+/// Removes control characters, and truncates the message to [`MAX_MESSAGE_CHARS`].
 fn sentence(text: &str) -> String {
     let printable = text.chars().filter(|character| !character.is_control());
     printable.take(MAX_MESSAGE_CHARS).collect()

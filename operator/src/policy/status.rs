@@ -20,26 +20,28 @@ use super::{
     report::{PolicyReport, ServingState, Verdict},
 };
 
-/// How many pods a message names at most.
+/// The maximum number of pods that a message lists by name.
 const MAX_NAMES: usize = 3;
 
-/// Whether the policy was delivered to sidecars.
+/// Whether a policy was delivered to sidecars, and if not, why.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Delivery {
-    /// Its ConfigMap is up to date.
+    /// The policy's ConfigMap is up to date.
     Rendered,
-    /// The policy is invalid for this reason, so its ConfigMap was not updated.
+    /// The policy is invalid for the given reason, so its ConfigMap was not updated.
     Withheld(String),
-    /// An earlier policy of its name may still be in use at another server.
+    /// An earlier policy with the same name may still be in use on another server.
     HeldBack(Wait),
-    /// A ConfigMap of that name exists, but the operator did not create it.
+    /// A ConfigMap with a name that the policy needs already exists, and the operator did not
+    /// create it.
     Foreign {
-        /// The ConfigMap's name.
+        /// The name of the conflicting ConfigMap.
         config_map: String,
     },
 }
 
-/// Builds the status. `kind` is the backend of a valid policy. Conditions that keep their value keep their transition time.
+/// Builds the status of a policy. `kind` is the policy's backend, or `None` if the policy is
+/// invalid. A condition whose status is unchanged keeps its transition time.
 pub fn build(
     policy: &ObservedPolicy,
     kind: Option<BackendKind>,
@@ -49,30 +51,33 @@ pub fn build(
 ) -> LockPolicyStatus {
     let generation = policy.generation();
     let before = policy.status();
-    let mut found = vec![
+
+    let mut states = vec![
         (ACCEPTED, accepted(delivery, pods, generation)),
         (BACKEND_READY, backend_ready(pods)),
         (PROPAGATED, propagated(policy, delivery, pods)),
     ];
-    found.push((READY, ready(&found)));
+    states.push((READY, ready(&states)));
+
     LockPolicyStatus {
         observed_generation: Some(generation),
         backend: kind
             .map(|kind| kind.as_str().to_owned())
             .or_else(|| before.backend.clone()),
-        conditions: found
+        conditions: states
             .into_iter()
-            .map(|(r#type, verdict)| condition(r#type, verdict, &before, generation, now))
+            .map(|(r#type, state)| condition(r#type, state, &before, generation, now))
             .collect(),
         pods: Some(counts(pods, generation)),
     }
 }
 
-/// Whether two statuses are equal apart from messages, which may name a port or a time that changes with each
-/// attempt. Only the message of `HeldBack` counts, because it names pods that somebody may have to delete.
+/// Returns whether two statuses are equal apart from their messages, which may contain a port or a
+/// time that changes with every attempt. The message of `HeldBack` is compared too, because it
+/// lists pods that a user may have to delete.
 pub fn is_same(a: &LockPolicyStatus, b: &LockPolicyStatus) -> bool {
-    let outline = |status: &LockPolicyStatus| -> Vec<_> {
-        let outline = |condition: &Condition| {
+    let significant_parts = |status: &LockPolicyStatus| -> Vec<_> {
+        let summarize = |condition: &Condition| {
             let is_held_back = condition.reason == reasons::HELD_BACK;
             (
                 condition.type_.clone(),
@@ -82,30 +87,33 @@ pub fn is_same(a: &LockPolicyStatus, b: &LockPolicyStatus) -> bool {
                 is_held_back.then(|| condition.message.clone()),
             )
         };
-        status.conditions.iter().map(outline).collect()
+        status.conditions.iter().map(summarize).collect()
     };
+
     a.observed_generation == b.observed_generation
         && a.backend == b.backend
         && a.pods == b.pods
-        && outline(a) == outline(b)
+        && significant_parts(a) == significant_parts(b)
 }
 
 fn accepted(delivery: &Delivery, pods: &[BoundPod], generation: i64) -> Verdict {
-    if let Delivery::Withheld(fault) = delivery {
-        return Verdict::new(Some(false), reasons::INVALID, fault);
+    if let Delivery::Withheld(reason) = delivery {
+        return Verdict::new(Some(false), reasons::INVALID, reason);
     }
+
     if let Delivery::Foreign { config_map } = delivery {
         let message = format!(
             "the ConfigMap {config_map} was not made by the operator, which does not overwrite it: rename or delete it"
         );
         return Verdict::new(Some(false), reasons::CONFLICT, message);
     }
-    // Sidecars without its Secrets can never accept this version of the policy, so `Accepted` is false, not only
-    // `Propagated`.
-    let is_hopeless = |report: &&PolicyReport| {
+
+    // A sidecar that lacks the policy's Secrets can never accept this version, so this makes
+    // `Accepted` false in addition to `Propagated`.
+    let lacks_secret = |report: &&PolicyReport| {
         report.read == Some(generation) && report.accepted.reason == reasons::SECRET_MISSING
     };
-    majority(pods, |report| &report.accepted, is_hopeless)
+    majority(pods, |report| &report.accepted, lacks_secret)
         .unwrap_or_else(|| Verdict::new(Some(true), reasons::VALID, ""))
 }
 
@@ -119,9 +127,11 @@ fn backend_ready(pods: &[BoundPod]) -> Verdict {
         };
         return Verdict::new(None, reasons::UNKNOWN, message);
     }
-    if let Some(verdict) = majority(pods, |report| &report.backend, |_| true) {
-        return verdict;
+
+    if let Some(state) = majority(pods, |report| &report.backend, |_| true) {
+        return state;
     }
+
     if reports
         .iter()
         .any(|(_, report)| report.backend.is_true.is_none())
@@ -132,6 +142,7 @@ fn backend_ready(pods: &[BoundPod]) -> Verdict {
             "a sidecar has not tried the backend yet",
         );
     }
+
     Verdict::new(
         Some(true),
         reasons::CONNECTED,
@@ -144,14 +155,17 @@ fn propagated(policy: &ObservedPolicy, delivery: &Delivery, pods: &[BoundPod]) -
     if let Delivery::HeldBack(wait) = delivery {
         return Verdict::new(Some(false), reasons::HELD_BACK, held_back(wait));
     }
-    let names = |is_it: &dyn Fn(&BoundPod) -> bool| -> Vec<&str> {
-        let pods = pods.iter().filter(|pod| is_it(pod));
+
+    let pod_names_where = |predicate: &dyn Fn(&BoundPod) -> bool| -> Vec<&str> {
+        let pods = pods.iter().filter(|pod| predicate(pod));
         pods.map(|pod| pod.name.as_str()).collect()
     };
+
     if pods.is_empty() {
         return Verdict::new(Some(true), reasons::NO_PODS, "no pod names this policy");
     }
-    let missing = names(&|pod| pod.state == PodState::NoSidecar);
+
+    let missing = pod_names_where(&|pod| pod.state == PodState::NoSidecar);
     if !missing.is_empty() {
         let message = format!(
             "pods without a sidecar: {}. They were created while the webhook did not see them: delete them, so that new ones get a sidecar",
@@ -159,6 +173,7 @@ fn propagated(policy: &ObservedPolicy, delivery: &Delivery, pods: &[BoundPod]) -
         );
         return Verdict::new(Some(false), reasons::SIDECAR_MISSING, message);
     }
+
     let rejected = majority(
         pods,
         |report| &report.accepted,
@@ -167,7 +182,8 @@ fn propagated(policy: &ObservedPolicy, delivery: &Delivery, pods: &[BoundPod]) -
     if let Some(Verdict { message, .. }) = rejected {
         return Verdict::new(Some(false), reasons::REJECTED, message);
     }
-    let switching = names(&|pod| {
+
+    let switching = pod_names_where(&|pod| {
         let report = pod.report.as_ref();
         report.is_some_and(|report| report.state == ServingState::Switching)
     });
@@ -176,7 +192,7 @@ fn propagated(policy: &ObservedPolicy, delivery: &Delivery, pods: &[BoundPod]) -
             "waiting for leases on the previous backend: {}",
             shown(&switching)
         );
-        // A policy for `Correctness` cannot change its server, so its keys never have two holders.
+        // A `Correctness` policy cannot change its server, so its keys never have two holders.
         if policy.spec["purpose"] != "Correctness" {
             message.push_str(
                 "; until all sidecars have switched, a key can have two holders, one at each server",
@@ -184,7 +200,8 @@ fn propagated(policy: &ObservedPolicy, delivery: &Delivery, pods: &[BoundPod]) -
         }
         return Verdict::new(Some(false), reasons::DRAINING, message);
     }
-    let behind = names(&|pod| !is_current(pod, generation));
+
+    let behind = pod_names_where(&|pod| !is_current(pod, generation));
     if behind.is_empty() {
         return Verdict::new(
             Some(true),
@@ -192,6 +209,7 @@ fn propagated(policy: &ObservedPolicy, delivery: &Delivery, pods: &[BoundPod]) -
             "all bound pods serve this version",
         );
     }
+
     let message = match delivery {
         Delivery::Rendered => format!("not served yet by: {}", shown(&behind)),
         Delivery::Withheld(_) | Delivery::Foreign { .. } | Delivery::HeldBack(_) => {
@@ -205,28 +223,33 @@ fn propagated(policy: &ObservedPolicy, delivery: &Delivery, pods: &[BoundPod]) -
 fn held_back(wait: &Wait) -> String {
     let pods: Vec<_> = wait.pods.iter().map(String::as_str).collect();
     let mut message = "an earlier policy of this name kept its keys at another server, and a key must not have two holders. ".to_owned();
+
     if pods.is_empty() {
-        let rest = format!(
+        let details = format!(
             "The pods that used it have ended; this policy is delivered {} after the last of them, when their leases have expired",
             wait.max_ttl
         );
-        message.push_str(&rest);
+        message.push_str(&details);
     } else {
-        let rest = format!(
+        let details = format!(
             "Waiting for pods that still use the earlier policy or do not answer: {}. Delete pods that will never answer",
             shown(&pods)
         );
-        message.push_str(&rest);
+        message.push_str(&details);
     }
+
     message
 }
 
+/// Derives `Ready` from the other conditions. It is false if any of them is false, and otherwise
+/// unknown if any of them is unknown.
 fn ready(parts: &[(&str, Verdict)]) -> Verdict {
-    let first = |wanted: Option<bool>| parts.iter().find(|(_, verdict)| verdict.is_true == wanted);
-    let summary = |(r#type, verdict): &(&str, Verdict)| {
-        format!("{type}: {}: {}", verdict.reason, verdict.message)
-    };
-    match (first(Some(false)), first(None)) {
+    let first_with =
+        |is_true: Option<bool>| parts.iter().find(|(_, state)| state.is_true == is_true);
+    let summary =
+        |(r#type, state): &(&str, Verdict)| format!("{type}: {}: {}", state.reason, state.message);
+
+    match (first_with(Some(false)), first_with(None)) {
         (Some(part), _) => Verdict::new(Some(false), reasons::NOT_READY, summary(part)),
         (None, Some(part)) => Verdict::new(None, reasons::UNKNOWN, summary(part)),
         (None, None) => Verdict::new(Some(true), reasons::READY, ""),
@@ -234,9 +257,10 @@ fn ready(parts: &[(&str, Verdict)]) -> Verdict {
 }
 
 fn counts(pods: &[BoundPod], generation: i64) -> PodCounts {
-    let count = |is_it: &dyn Fn(&BoundPod) -> bool| {
-        u32::try_from(pods.iter().filter(|pod| is_it(pod)).count()).unwrap_or(u32::MAX)
+    let count = |predicate: &dyn Fn(&BoundPod) -> bool| {
+        u32::try_from(pods.iter().filter(|pod| predicate(pod)).count()).unwrap_or(u32::MAX)
     };
+
     PodCounts {
         bound: count(&|_| true),
         current: count(&|pod| is_current(pod, generation)),
@@ -250,6 +274,7 @@ fn counts(pods: &[BoundPod], generation: i64) -> PodCounts {
     }
 }
 
+/// Returns whether the pod's sidecar has read `generation` and is serving it.
 fn is_current(pod: &BoundPod, generation: i64) -> bool {
     let report = pod.report.as_ref();
     report.is_some_and(|report| {
@@ -259,6 +284,7 @@ fn is_current(pod: &BoundPod, generation: i64) -> bool {
     })
 }
 
+/// Returns each pod's name and report, skipping sidecars that report the policy as removed.
 fn reports(pods: &[BoundPod]) -> impl Iterator<Item = (&str, &PolicyReport)> {
     pods.iter().filter_map(|pod| {
         let report = pod.report.as_ref()?;
@@ -266,35 +292,42 @@ fn reports(pods: &[BoundPod]) -> impl Iterator<Item = (&str, &PolicyReport)> {
     })
 }
 
-/// The most frequent reason why `verdict` is false, among the reports that `counts` selects. The message names the
-/// pods and quotes the first.
+/// Returns the most frequent reason why a condition is false, or `None` if no report says that it
+/// is.
+///
+/// `select_condition` picks the condition from a report, and only the reports that pass `filter`
+/// are considered. The resulting message lists the affected pods and quotes the message of the
+/// first one.
 fn majority<'a>(
     pods: &'a [BoundPod],
-    verdict: impl Fn(&'a PolicyReport) -> &'a Verdict,
-    counts: impl Fn(&&PolicyReport) -> bool,
+    select_condition: impl Fn(&'a PolicyReport) -> &'a Verdict,
+    filter: impl Fn(&&PolicyReport) -> bool,
 ) -> Option<Verdict> {
-    let mut complaints: BTreeMap<&str, Vec<(&str, &str)>> = BTreeMap::new();
-    for (pod, report) in reports(pods).filter(|(_, report)| counts(report)) {
-        let verdict = verdict(report);
-        if verdict.is_true == Some(false) {
-            let complaint = (pod, verdict.message.as_str());
-            complaints
-                .entry(&verdict.reason)
+    let mut failures_by_reason: BTreeMap<&str, Vec<(&str, &str)>> = BTreeMap::new();
+    for (pod, report) in reports(pods).filter(|(_, report)| filter(report)) {
+        let state = select_condition(report);
+        if state.is_true == Some(false) {
+            let failure = (pod, state.message.as_str());
+            failures_by_reason
+                .entry(&state.reason)
                 .or_default()
-                .push(complaint);
+                .push(failure);
         }
     }
-    // Equal counts are decided by name, so that the condition does not flap.
-    let (reason, complaints) = complaints
+
+    // Break ties alphabetically, so that the condition does not flap.
+    let (reason, failures) = failures_by_reason
         .into_iter()
         .rev()
-        .max_by_key(|(_, complaints)| complaints.len())?;
-    let names: Vec<_> = complaints.iter().map(|(pod, _)| *pod).collect();
-    let (_, message) = complaints.first()?;
+        .max_by_key(|(_, failures)| failures.len())?;
+
+    let names: Vec<_> = failures.iter().map(|(pod, _)| *pod).collect();
+    let (_, message) = failures.first()?;
     let message = format!("{}: {message}", shown(&names));
     Some(Verdict::new(Some(false), reason, message))
 }
 
+/// Formats a list of pod names for a message, such as `a, b, c and 2 more`.
 fn shown(names: &[&str]) -> String {
     let first = names.get(..MAX_NAMES).unwrap_or(names).join(", ");
     match names.len().saturating_sub(MAX_NAMES) {
@@ -305,27 +338,32 @@ fn shown(names: &[&str]) -> String {
 
 fn condition(
     r#type: &str,
-    verdict: Verdict,
+    state: Verdict,
     before: &LockPolicyStatus,
     generation: i64,
     now: WallTime,
 ) -> Condition {
-    let status = match verdict.is_true {
+    let status = match state.is_true {
         Some(true) => "True",
         Some(false) => "False",
         None => "Unknown",
     };
-    let last = before.conditions.iter().find(|last| last.type_ == r#type);
-    let since = last
-        .filter(|last| last.status == status)
-        .map(|last| last.last_transition_time.clone());
+
+    let previous = before
+        .conditions
+        .iter()
+        .find(|previous| previous.type_ == r#type);
+    let unchanged_since = previous
+        .filter(|previous| previous.status == status)
+        .map(|previous| previous.last_transition_time.clone());
+
     Condition {
         type_: r#type.to_owned(),
         status: status.to_owned(),
-        reason: verdict.reason,
-        message: verdict.message,
+        reason: state.reason,
+        message: state.message,
         observed_generation: Some(generation),
-        last_transition_time: since.unwrap_or_else(|| {
+        last_transition_time: unchanged_since.unwrap_or_else(|| {
             Time(Timestamp::from_second(now.unix_seconds()).unwrap_or_default())
         }),
     }

@@ -1,7 +1,7 @@
 //! Checks whether a policy can be delivered to sidecars.
 //!
-//! The API server has validated it against the CRD that is installed. That version may differ from this program's, so
-//! the policy is validated again.
+//! The API server has already validated the policy against the installed CRD. That CRD may come
+//! from a different version than this operator, so the policy is validated again.
 
 use std::sync::Arc;
 
@@ -9,10 +9,11 @@ use pawl_crds::{LockPolicy, MAX_DOCUMENT_BYTES};
 
 use super::{ObservedPolicy, observed::parse_policy};
 
-/// Validates a policy.
+/// Parses and validates a policy, and checks that it is small enough for sidecars to read.
 ///
 /// # Errors
-/// Why the policy is not delivered. Sidecars keep the last good version.
+/// Returns the reason why the policy cannot be delivered. Sidecars then keep the last valid
+/// version.
 pub fn validate(policy: &ObservedPolicy) -> Result<Arc<LockPolicy>, String> {
     let parsed = parse_policy(policy)?;
     if policy.document().to_string().len() > MAX_DOCUMENT_BYTES {
@@ -20,5 +21,6 @@ pub fn validate(policy: &ObservedPolicy) -> Result<Arc<LockPolicy>, String> {
             "the policy is longer than the {MAX_DOCUMENT_BYTES} bytes that sidecars read: remove entries from keys.allow"
         ));
     }
+
     Ok(parsed)
 }

@@ -11,19 +11,27 @@ fn a_new_list_reports_what_was_deleted_or_replaced_meanwhile() {
         concern: Readiness::new().concern("watch/pods"),
     };
     let store = watch.writer.as_reader();
+
+    // Replays a complete list of (name, uid) pairs, and returns the reported changes as (uid,
+    // is_deleted) pairs.
     let mut list = |pods: &[(&str, &str)]| {
         assert!(watch.store(Event::Init).is_none());
         for (name, uid) in pods {
             let pod = json!({"metadata": {"name": name, "uid": uid}});
             let listed = Event::InitApply(serde_json::from_value(pod).unwrap());
-            assert!(watch.store(listed).is_none(), "the cache lacks it");
+            assert!(
+                watch.store(listed).is_none(),
+                "the object is not in the cache yet"
+            );
         }
+
         let changed = watch.store(Event::InitDone).unwrap().into_iter();
-        let outline = |pod: Arc<Pod>| (pod.metadata.uid.clone(), is_deleted(&store, &pod));
-        let mut changed: Vec<_> = changed.map(outline).collect();
+        let summarize = |pod: Arc<Pod>| (pod.metadata.uid.clone(), is_deleted(&store, &pod));
+        let mut changed: Vec<_> = changed.map(summarize).collect();
         changed.sort();
         json!(changed)
     };
+
     list(&[("kept", "1"), ("deleted", "2"), ("replaced", "3")]);
     assert_eq!(
         list(&[("kept", "1"), ("replaced", "4")]),

@@ -25,6 +25,8 @@ fn config() -> SelfSignedConfig {
     }
 }
 
+/// Verifies the serving certificate of `presented` for the host `name`, as a client that trusts
+/// only the CA of `trusted` would.
 fn verdict(
     name: &str,
     trusted: &Authority,
@@ -36,6 +38,7 @@ fn verdict(
     let verifier = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), tls::provider())
         .build()
         .unwrap();
+
     let at = Duration::from_secs(u64::try_from(at.unix_seconds()).unwrap());
     let name = ServerName::try_from(name.to_owned()).unwrap();
     let chain = &shown.pair.key.cert;
@@ -46,41 +49,49 @@ fn verdict(
 
 #[tokio::test]
 async fn an_api_server_that_trusts_the_ca_accepts_the_certificate() {
-    let (config, now) = (config(), Clock::system().wall());
-    let (one, other) = (
-        Authority::make(&config, now).unwrap(),
-        Authority::make(&config, now).unwrap(),
-    );
+    let config = config();
+    let now = Clock::system().wall();
+    let one = Authority::make(&config, now).unwrap();
+    let other = Authority::make(&config, now).unwrap();
     let day = Duration::from_hours(24);
+
     for name in [
         "pawl-webhook.pawl-system.svc",
         "pawl-webhook.pawl-system.svc.cluster.local",
     ] {
         assert_eq!(verdict(name, &one, &one, now), Ok(()));
-        // A slow clock of the API server, and the last second of the lifetime.
+
+        // The certificate is accepted by an API server whose clock is behind, and in the last
+        // second of its lifetime.
         assert_eq!(
             verdict(name, &one, &one, now.minus(Duration::from_mins(59))),
             Ok(())
         );
         assert_eq!(verdict(name, &one, &one, now.plus(day)), Ok(()));
+
+        // It is rejected after its expiry, and so is a certificate from another CA.
         verdict(name, &one, &one, now.plus(day + Duration::from_secs(2))).unwrap_err();
         verdict(name, &one, &other, now).unwrap_err();
     }
+
     verdict("pawl-webhook.other.svc", &one, &one, now).unwrap_err();
     assert_eq!(one.pair.not_after, now.plus(day).unix_seconds());
 }
 
-/// rustls does not check these fields in a root, but other verifiers may. They also limit the damage if the CA's key
-/// leaks.
+/// rustls does not check these constraints in a root certificate, but other verifiers may. They
+/// also limit the damage if the CA's key leaks.
 #[tokio::test]
 async fn a_ca_can_only_sign_serving_certificates() {
     let made = Authority::make(&config(), Clock::system().wall()).unwrap();
     let (_, parsed) = X509Certificate::from_der(&made.certificate).unwrap();
+
     let constraints = parsed.basic_constraints().unwrap().unwrap().value;
     assert!(constraints.ca);
     assert_eq!(constraints.path_len_constraint, Some(0));
+
     let usage = parsed.key_usage().unwrap().unwrap().value;
     assert!(usage.key_cert_sign() && !usage.digital_signature());
+
     let mut names = parsed.subject().iter_common_name();
     let name = names.next().unwrap().as_str().unwrap();
     assert_eq!(name, "pawl-operator/pawl-operator-7c9f");

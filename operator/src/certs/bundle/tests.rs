@@ -11,10 +11,12 @@ fn certificate(name: &str, not_after: i64) -> CertificateDer<'static> {
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     let seconds = std::time::Duration::from_secs(u64::try_from(not_after).unwrap());
     params.not_after = rcgen::date_time_ymd(1970, 1, 1) + seconds;
+
     let key = KeyPair::generate().unwrap();
     params.self_signed(&key).unwrap().der().clone()
 }
 
+/// Generates an unexpired CA for the replica in `pod`.
 fn of(pod: &str) -> CertificateDer<'static> {
     certificate(&format!("{AUTHORITY}{pod}"), NOW + 1000)
 }
@@ -31,6 +33,7 @@ fn pods(names: &[&str]) -> BTreeSet<String> {
     names.iter().map(|name| (*name).to_owned()).collect()
 }
 
+/// Returns the certificates in `bundle` after the replica in `pod` has merged its CA into it.
 fn wanted_by(
     pod: &str,
     own: &CertificateDer<'static>,
@@ -57,9 +60,12 @@ fn pem_round_trips() {
 
 #[test]
 fn the_bundle_keeps_other_replicas_and_foreign_certificates() {
-    let (a, b, company) = (of("a"), of("b"), certificate("Company CA", NOW - 5));
+    let a = of("a");
+    let b = of("b");
+    let company = certificate("Company CA", NOW - 5);
     let there = bundle_of(&[&b, &company]);
     let found = wanted_by("a", &a, &there, Some(&pods(&["a", "b"])));
+
     assert_eq!(found.len(), 3);
     assert_eq!(found[0], company, "foreign certificates come first");
     assert!(found.contains(&a) && found.contains(&b));
@@ -67,28 +73,35 @@ fn the_bundle_keeps_other_replicas_and_foreign_certificates() {
 
 #[test]
 fn duplicates_are_removed() {
-    let (a, company) = (of("a"), certificate("Company CA", NOW + 5));
+    let a = of("a");
+    let company = certificate("Company CA", NOW + 5);
     let there = bundle_of(&[&company, &a, &company, &a]);
+
     assert_eq!(wanted_by("a", &a, &there, None), [company, a]);
 }
 
 #[test]
 fn cas_of_missing_pods_and_expired_cas_are_removed() {
-    let (a, gone) = (of("a"), of("gone"));
+    let a = of("a");
+    let gone = of("gone");
     let over = certificate(&format!("{AUTHORITY}b"), NOW);
     let there = bundle_of(&[&gone, &over]);
+
     let found = wanted_by("a", &a, &there, Some(&pods(&["a", "b"])));
     assert_eq!(found, std::slice::from_ref(&a));
-    // If the pods could not be listed, none counts as gone.
+
+    // If the pods could not be listed, no pod is considered deleted.
     let found = wanted_by("a", &a, &bundle_of(&[&gone]), None);
     assert_eq!(found.len(), 2);
 }
 
 #[test]
 fn the_ca_of_an_earlier_process_is_removed() {
-    let (before, now) = (of("a"), of("a"));
-    let found = wanted_by("a", &now, &bundle_of(&[&before]), Some(&pods(&["a"])));
-    assert_eq!(found, [now]);
+    let previous = of("a");
+    let current = of("a");
+
+    let found = wanted_by("a", &current, &bundle_of(&[&previous]), Some(&pods(&["a"])));
+    assert_eq!(found, [current]);
 }
 
 #[test]
@@ -113,23 +126,27 @@ fn a_full_bundle_still_takes_our_ca() {
     let there = bundle_of(&others.iter().collect::<Vec<_>>());
     let a = of("a");
     let found = wanted_by("a", &a, &there, None);
+
     assert_eq!(found.len(), MAX_CERTIFICATES);
     assert!(found.contains(&a));
     assert!(!found.contains(&others[0]) && found.contains(others.last().unwrap()));
 }
 
-/// Otherwise replicas would replace each other's CA for ever.
+/// Without a limit on foreign certificates, replicas would evict each other's CAs forever.
 #[test]
 fn foreign_certificates_leave_room_for_every_replica() {
     let foreign: Vec<_> = (0..MAX_CERTIFICATES + 5)
         .map(|n| certificate(&format!("Company {n}"), NOW))
         .collect();
     let mut bundle = bundle_of(&foreign.iter().collect::<Vec<_>>());
-    let (a, b) = (of("a"), of("b"));
+    let a = of("a");
+    let b = of("b");
+
     for (pod, own) in [("a", &a), ("b", &b), ("a", &a), ("b", &b)] {
         let found = wanted_by(pod, own, &bundle, None);
         bundle = bundle_of(&found.iter().collect::<Vec<_>>());
     }
+
     let found = certificates(&bundle);
     assert_eq!(found.len(), MAX_FOREIGN + 2);
     assert!(found.contains(&a) && found.contains(&b));
@@ -138,7 +155,10 @@ fn foreign_certificates_leave_room_for_every_replica() {
 
 #[test]
 fn other_replicas_are_recognized() {
-    let (a, b, company) = (of("a"), of("b"), certificate("Company CA", NOW + 5));
+    let a = of("a");
+    let b = of("b");
+    let company = certificate("Company CA", NOW + 5);
+
     assert!(!names_other_replicas(&bundle_of(&[&a, &company]), "a"));
     assert!(names_other_replicas(&bundle_of(&[&a, &b]), "a"));
     assert!(has(&bundle_of(&[&a, &b]), std::slice::from_ref(&b)));
@@ -147,27 +167,30 @@ fn other_replicas_are_recognized() {
 
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
-    /// Replicas that write in any order converge: none changes what another one wrote, and all produce the same text.
+    /// Replicas converge in whatever order they write: in the end, none of them wants to change the
+    /// bundle.
     #[test]
     fn replicas_converge(order in proptest::collection::vec(0usize..3, 1..12)) {
         let names = ["a", "b", "c"];
         let own: Vec<_> = names.iter().map(|name| of(name)).collect();
-        let there = pods(&names);
+        let running = pods(&names);
         let mut bundle = Vec::new();
-        let mend = |replica: usize, bundle: &[u8]| {
+        let reconcile = |replica: usize, bundle: &[u8]| {
             merge(bundle, &MergeInput {
                 own: &own[replica..=replica],
                 pod: names[replica],
-                pods: Some(&there),
+                pods: Some(&running),
                 now: NOW,
             })
         };
+
         for replica in order.into_iter().chain([0, 1, 2]) {
-            bundle = mend(replica, &bundle);
-            prop_assert_eq!(&mend(replica, &bundle), &bundle);
+            bundle = reconcile(replica, &bundle);
+            prop_assert_eq!(&reconcile(replica, &bundle), &bundle);
         }
+
         for replica in 0..3 {
-            prop_assert_eq!(&mend(replica, &bundle), &bundle);
+            prop_assert_eq!(&reconcile(replica, &bundle), &bundle);
         }
         prop_assert_eq!(certificates(&bundle).len(), 3);
     }

@@ -7,11 +7,12 @@ use tempfile::TempDir;
 
 use super::*;
 
-/// A certificate that expires at `until` (seconds since 1970), and its key.
-fn pair(until: u64) -> (String, String) {
+/// Returns a certificate and its key in PEM. `not_after` is the expiry, as a Unix timestamp in
+/// seconds.
+fn pair(not_after: u64) -> (String, String) {
     let mut params =
         CertificateParams::new(vec!["pawl-webhook.pawl-system.svc".to_owned()]).unwrap();
-    params.not_after = rcgen::date_time_ymd(1970, 1, 1) + Duration::from_secs(until);
+    params.not_after = rcgen::date_time_ymd(1970, 1, 1) + Duration::from_secs(not_after);
     let key = KeyPair::generate().unwrap();
     (params.self_signed(&key).unwrap().pem(), key.serialize_pem())
 }
@@ -24,6 +25,7 @@ fn swap(folder: &Path, version: &str, (certificate, key): &(String, String)) {
     fs::create_dir(&data).unwrap();
     fs::write(data.join("tls.crt"), certificate).unwrap();
     fs::write(data.join("tls.key"), key).unwrap();
+
     symlink(version, folder.join("..next")).unwrap();
     fs::rename(folder.join("..next"), folder.join("..data")).unwrap();
     for file in ["tls.crt", "tls.key"] {
@@ -50,17 +52,27 @@ async fn the_last_good_certificate_is_served_while_newer_ones_are_unusable() {
     let readiness = Readiness::new();
     let latch = readiness.latch("certificate");
     let concern = readiness.concern("certificate");
+
     let kept = Arc::clone(&serving);
     let task = async move { run(&path, &Clock::system(), &kept, latch, &concern).await };
+
     let scenario = async {
-        until("it waits for the first", || gauge.get() == 0).await;
+        until("the initial state without a certificate", || {
+            gauge.get() == 0
+        })
+        .await;
         assert!(!readiness.is_ready());
+
         let first = pair(FAR);
         swap(folder.path(), "v1", &first);
-        until("the first", || gauge.get() == i64::try_from(FAR).unwrap()).await;
+        until("the first certificate", || {
+            gauge.get() == i64::try_from(FAR).unwrap()
+        })
+        .await;
         assert!(readiness.is_ready());
 
-        // A key of another certificate, text that is not a certificate, and an expired certificate.
+        // None of these is usable: a mismatched key, text that is not a certificate, and an expired
+        // certificate.
         swap(folder.path(), "v2", &(pair(FAR + 1).0, first.1.clone()));
         swap(
             folder.path(),
@@ -73,13 +85,14 @@ async fn the_last_good_certificate_is_served_while_newer_ones_are_unusable() {
         assert!(readiness.is_ready());
 
         swap(folder.path(), "v5", &pair(FAR + 5));
-        until("the next", || {
+        until("the next certificate", || {
             gauge.get() == i64::try_from(FAR + 5).unwrap()
         })
         .await;
     };
+
     tokio::select! {
-        () = task => panic!("the task ended"),
+        () = task => panic!("the task exited"),
         () = scenario => {}
     }
 }
@@ -92,18 +105,22 @@ fn each_fault_is_named() {
         fs::write(folder.path().join("tls.key"), key).unwrap();
         load(folder.path(), 2_000_000_000).unwrap_err().to_string()
     };
-    let (good, over) = (pair(FAR), pair(1_999_999_999));
+    let good = pair(FAR);
+    let over = pair(1_999_999_999);
+
     assert!(
         load(folder.path(), 0)
             .unwrap_err()
             .to_string()
             .starts_with("tls.crt cannot be read")
     );
+
     assert_eq!(error_of("", &good.1), "tls.crt holds no certificate in PEM");
     assert_eq!(
         error_of(&good.0, ""),
         "tls.key holds no private key in PEM that is not encrypted"
     );
+
     let garbled = "-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n";
     assert_eq!(
         error_of(garbled, &good.1),

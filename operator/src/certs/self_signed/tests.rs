@@ -1,5 +1,5 @@
-//! Tests of issued certificates in paused time: at any moment, API servers have to trust the certificate that is
-//! served.
+//! Tests self-signed certificates in paused time. At every moment, API servers have to trust the
+//! certificate that is being served.
 
 use std::{collections::VecDeque, rc::Rc};
 
@@ -14,6 +14,7 @@ use crate::{
     fixtures::Behavior,
 };
 
+/// The externally visible state of a replica: its certificate and its readiness.
 struct Served {
     serving: Serving,
     readiness: Readiness,
@@ -32,23 +33,24 @@ impl Served {
         self.readiness.is_ready()
     }
 
-    /// Seconds until the served certificate expires.
+    /// Returns the number of seconds until the served certificate expires.
     fn left(&self, scene: &Scene) -> i64 {
         self.serving.not_after().unwrap() - scene.clock.wall().unix_seconds()
     }
 }
 
-/// Runs a scenario beside the rotation.
+/// Runs a scenario concurrently with the rotation.
 async fn with_rotation<F: Future<Output = ()>>(scenario: impl FnOnce(Rc<Scene>, Rc<Served>) -> F) {
     run_scene(|scene| async move {
         let served = Rc::new(Served::new());
         let latch = served.readiness.latch("certificate");
-        let concerns = ["certificate", "certificate/end"];
-        let concerns = concerns.map(|name| served.readiness.concern(name));
-        let concerns = [&concerns[0], &concerns[1]];
-        let (config, clock) = (scene.config.clone(), scene.clock.clone());
-        tokio::select! {
-            () = run(config, clock, &served.serving, latch, concerns) => panic!("the task ended"),
+let publish_concern = served.readiness.concern("certificate");
+let expiry_concern = served.readiness.concern("certificate/end");
+let config = scene.config.clone();
+let clock = scene.clock.clone();
+
+tokio::select! {
+    () = run(config, clock, &served.serving, latch, &publish_concern, &expiry_concern) => panic!("the rotation exited"),
             () = scenario(scene, Rc::clone(&served)) => {}
         }
     })
@@ -63,10 +65,13 @@ async fn a_certificate_is_served_only_after_api_servers_trust_its_ca() {
         scene.pass(60).await;
         assert!(!served.is_ready());
         assert_eq!(served.serving.not_after(), None);
+
         scene.api.behave(Behavior::Normal);
         scene.pass(60).await;
         assert_eq!(scene.bundle(0).len(), 1);
         assert!(!served.is_ready(), "the watch has not shown the CA yet");
+
+        // Once the watch shows the CA, the startup delay of 5 s still has to pass.
         scene.api.release_watches();
         scene.pass(4).await;
         assert!(!served.is_ready());
@@ -78,24 +83,29 @@ async fn a_certificate_is_served_only_after_api_servers_trust_its_ca() {
     .await;
 }
 
-/// The bundles and certificates of the last minute, because API servers may still use any of those bundles, and
-/// connections any of those certificates.
+/// The bundles and served certificates of the last minute. API servers may still use any of these
+/// bundles, and connections any of these certificates.
 struct LastMinute {
     bundles: VecDeque<Vec<CertificateDer<'static>>>,
     shown: VecDeque<std::sync::Arc<CertifiedKey>>,
 }
 
 impl LastMinute {
+    /// Records the current bundle and certificate, and asserts that both are compatible with all
+    /// recent ones. It is called once per second.
     fn look(&mut self, scene: &Scene, served: &Served) {
-        let (bundle, shown) = (scene.bundle(0), served.serving.served().unwrap());
+        let bundle = scene.bundle(0);
+        let shown = served.serving.served().unwrap();
         let is_new = self.bundles.back() != Some(&bundle)
             || self.shown.back().map(|last| &last.cert) != Some(&shown.cert);
         let now = scene.clock.wall();
+
         if is_new {
             let mut bundles = self.bundles.iter().chain([&bundle]);
             assert!(bundles.all(|bundle| accepts(bundle, &shown, now)));
             assert!(self.shown.iter().all(|shown| accepts(&bundle, shown, now)));
         }
+
         self.bundles.push_back(bundle);
         self.shown.push_back(shown);
         if self.bundles.len() > 58 {
@@ -113,19 +123,24 @@ async fn api_servers_accept_the_certificate_through_all_rotations() {
             bundles: VecDeque::new(),
             shown: VecDeque::new(),
         };
-        let (mut ends, mut alone) = (vec![served.serving.not_after().unwrap()], 0);
+        let mut ends = vec![served.serving.not_after().unwrap()];
+        let mut alone = 0;
         scene.api.calls();
+
         for _ in 0..5_400 {
             scene.pass(1).await;
             last_minute.look(&scene, &served);
-            // A third of the lifetime, less one check and one settle time.
+            // At least a third of the lifetime remains, minus one poll interval, one propagation
+            // delay and some slack.
             assert!(served.left(&scene) > 600 - 36 - 60 - 5);
+
             let end = served.serving.not_after().unwrap();
             if *ends.last().unwrap() != end {
                 ends.push(end);
             }
             alone += usize::from(scene.bundle(0).len() == 1);
         }
+
         assert_eq!(ends.len(), 5, "{ends:?}");
         assert!(ends.windows(2).all(|pair| pair[1] - pair[0] >= 1_200));
         assert!(alone > 4_800, "the old CA is removed: {alone}");
@@ -139,6 +154,7 @@ async fn an_outage_of_the_api_server_delays_the_rotation() {
     with_rotation(|scene, served| async move {
         scene.pass(1_000).await;
         let before = served.serving.not_after();
+
         scene.api.behave(Behavior::Refuses(500));
         scene.pass(1_700).await;
         assert_eq!(
@@ -146,6 +162,7 @@ async fn an_outage_of_the_api_server_delays_the_rotation() {
             before,
             "the old certificate stays in use"
         );
+
         scene.api.behave(Behavior::Normal);
         while served.serving.not_after() == before {
             scene.pass(1).await;
@@ -167,8 +184,10 @@ async fn a_restarted_process_removes_its_earlier_ca() {
         let before = scene.authority_of("a", 600);
         scene.set_bundles(&[&before]);
         scene.pass(10).await;
+
         let bundle = scene.bundle(0);
         assert!(bundle.len() == 1 && !bundle.contains(&before));
+
         let calls = scene.api.calls();
         assert_eq!(
             calls
@@ -181,7 +200,7 @@ async fn a_restarted_process_removes_its_earlier_ca() {
     .await;
 }
 
-/// The certificate may be served for hours while no other event wakes the task.
+/// A certificate may be served for hours without any other event waking the task.
 #[tokio::test(start_paused = true)]
 async fn a_near_expiry_is_reported_without_other_events() {
     run_scene(|scene| async move {
@@ -191,15 +210,19 @@ async fn a_near_expiry_is_reported_without_other_events() {
         let pair = make(&config, &scene.clock).await.pair;
         let concern = served.readiness.concern("certificate/end");
         let is_reported = || format!("{:?}", served.readiness).contains("expires in");
+
         let scenario = async {
             scene.pass(600).await;
             assert!(!is_reported());
+
             served.serving.switch(&pair);
             scene.pass(4 * 3_600).await;
             assert!(!is_reported());
+
             scene.pass(3_600).await;
             assert!(is_reported());
         };
+
         tokio::select! {
             () = monitor_expiry(&config.timing, &scene.clock, &served.serving, &concern) => {}
             () = scenario => {}

@@ -3,6 +3,8 @@ use serde_json::json;
 use super::*;
 use crate::inject::refusal::joined;
 
+/// Parses the annotations, and returns the settings and the refusal message, which is empty if they
+/// are valid.
 fn read_from(annotations: Value) -> (Settings, String) {
     let pod = json!({"metadata": {"annotations": annotations}, "spec": {}});
     let mut refusals = Vec::new();
@@ -10,6 +12,7 @@ fn read_from(annotations: Value) -> (Settings, String) {
     (settings, joined(&refusals))
 }
 
+/// Parses a valid policy annotation together with one other annotation.
 fn with(name: &str, value: impl Into<Value>) -> (Settings, String) {
     let mut annotations = json!({POLICIES: "a"});
     annotations[name] = value.into();
@@ -20,6 +23,7 @@ fn with(name: &str, value: impl Into<Value>) -> (Settings, String) {
 fn missing_annotations_have_their_defaults() {
     let (settings, told) = with("example.org/other", "x");
     assert_eq!(told, "");
+
     let expected = Settings {
         policies: vec!["a".to_owned()],
         port: 4600,
@@ -31,6 +35,7 @@ fn missing_annotations_have_their_defaults() {
         bypass_mesh: None,
     };
     assert_eq!(settings, expected);
+
     assert_eq!(with(POLICIES, " a , b").0.policies, ["a", "b"]);
     assert_eq!(with(POLICY_SUM, "0123").1, "");
 }
@@ -43,6 +48,7 @@ fn invalid_annotations_are_refused_with_the_remedy() {
         .collect::<Vec<_>>()
         .join(",");
     let long = "p".repeat(64);
+
     for (name, value, expected) in [
         (
             POLICIES,
@@ -129,6 +135,7 @@ fn invalid_annotations_are_refused_with_the_remedy() {
         assert!(told.contains(expected), "{name}={value}: {told}");
         assert!(!told.contains(" | "), "one reason: {told}");
     }
+
     assert!(
         with(PORT, 4700)
             .1
@@ -145,6 +152,7 @@ fn invalid_annotations_are_refused_with_the_remedy() {
 fn common_image_references_are_accepted() {
     let digest = format!("reg.example.org/a/b@sha256:{}", "0a".repeat(32));
     let both = format!("a:1@sha256:{}", "0a".repeat(32));
+
     for image in [
         "pawl",
         "pawl:1",

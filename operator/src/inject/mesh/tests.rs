@@ -6,6 +6,8 @@ use crate::inject::fixtures::policy;
 const ISTIO: &str = "traffic.sidecar.istio.io/excludeInboundPorts";
 const LINKERD: &str = "config.linkerd.io/skip-inbound-ports";
 
+/// Returns the annotation updates that exclude the admin port, for a pod with the annotations
+/// `own`.
 fn inbound(
     own: &Value,
     defaults: &[(&str, &str)],
@@ -13,8 +15,8 @@ fn inbound(
 ) -> Vec<(&'static str, String)> {
     let pod = json!({"metadata": {"annotations": own}, "spec": {}});
     let map = |pairs: &[(&str, &str)]| -> Annotations {
-        let pairs = pairs.iter();
         pairs
+            .iter()
             .map(|(name, value)| ((*name).to_owned(), (*value).to_owned()))
             .collect()
     };
@@ -23,6 +25,7 @@ fn inbound(
         outbound: BTreeSet::new(),
     };
     let namespace = namespace.map(map);
+
     lists(
         Pod::try_new(&pod).unwrap(),
         &exempt,
@@ -35,18 +38,22 @@ fn inbound(
 fn lists_are_extended_and_start_with_the_defaults() {
     let both =
         |istio: &str, linkerd: &str| vec![(ISTIO, istio.to_owned()), (LINKERD, linkerd.to_owned())];
+
     assert_eq!(inbound(&json!({}), &[], Some(&[])), both("4601", "4601"));
+
     let defaults = [(ISTIO, "9000"), (LINKERD, "4567,4568")];
     assert_eq!(
         inbound(&json!({}), &defaults, Some(&[])),
         both("9000,4601", "4567,4568,4601")
     );
+
     // Istio does not read annotations of the namespace.
     let namespace = [(ISTIO, "1"), (LINKERD, "25,")];
     assert_eq!(
         inbound(&json!({}), &defaults, Some(&namespace)),
         both("9000,4601", "25,4601")
     );
+
     let own = json!({ISTIO: "80, 81", LINKERD: ""});
     assert_eq!(
         inbound(&own, &defaults, Some(&namespace)),
@@ -69,6 +76,7 @@ fn lists_that_contain_the_port_are_unchanged() {
 #[test]
 fn a_list_that_may_be_inherited_is_not_replaced() {
     assert_eq!(inbound(&json!({}), &[], None), [(ISTIO, "4601".to_owned())]);
+
     let own = json!({LINKERD: "25"});
     assert_eq!(inbound(&own, &[], None)[1], (LINKERD, "25,4601".to_owned()));
 }
@@ -111,7 +119,7 @@ fn ports_of_backends_are_those_of_their_addresses() {
     }
 }
 
-/// Init containers by name; a `*` marks a native sidecar.
+/// Builds a pod with these init containers. A trailing `*` marks a native sidecar.
 fn pod(init: &[&str]) -> Value {
     let init = init.iter().map(|name| match name.strip_suffix('*') {
         Some(name) => json!({"name": name, "restartPolicy": "Always"}),
@@ -127,10 +135,11 @@ fn the_sidecar_stands_directly_behind_a_native_proxy() {
         (&["migrate"], 0),
         (&["istio-validation", "istio-proxy*", "migrate"], 2),
         (&["linkerd-init", "linkerd-proxy*"], 2),
-        // The proxy is an ordinary container. Containers that start before the rules are set can connect directly.
+        // Here the proxy is a regular container. Containers that start before the mesh's rules are
+        // installed can connect directly.
         (&["istio-init", "migrate"], 0),
         (&["istio-validation", "migrate"], 1),
-        // Containers that start before the proxy may use locks too.
+        // The sidecar has to precede `migrate`, which starts before the proxy and may take locks.
         (&["migrate", "linkerd-init", "linkerd-proxy*"], 0),
     ] {
         assert_eq!(place(Pod::try_new(&pod(init)).unwrap()), index, "{init:?}");
@@ -143,6 +152,7 @@ fn a_proxy_that_starts_later_is_found_with_the_containers_before_it() {
         let between = between.iter().map(|name| (*name).to_owned()).collect();
         Some(LaterProxy { index, between })
     };
+
     for (init, expected) in [
         (
             &["pawl-sidecar*", "linkerd-init", "linkerd-proxy*", "migrate"][..],

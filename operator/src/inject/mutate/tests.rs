@@ -17,16 +17,19 @@ fn mutate(config: &Config, namespace: &str, pod: &Value) -> Result<Mutation, Vec
     decided.expect("the policies are in memory")
 }
 
+/// Returns the message with which the webhook refuses the pod.
 fn refused(pod: &Value) -> String {
     joined(&mutate(&config(), NAMESPACE, pod).unwrap_err())
 }
 
+/// Reviews the pod, applies the patch to it, and returns the warnings.
 fn apply(pod: &mut Value) -> Vec<String> {
     let mutation = mutate(&config(), NAMESPACE, pod).unwrap();
     json_patch::patch(pod, &mutation.patch).unwrap();
     mutation.warnings
 }
 
+/// Returns the minimal pod with the field at a JSON pointer set to `value`.
 fn change(pointer: &str, value: Value) -> Value {
     let mut pod = minimal();
     let (parent, field) = pointer.rsplit_once('/').unwrap();
@@ -46,6 +49,7 @@ fn every_conflict_names_the_field_and_the_remedy() {
         container(json!({"volumeMounts": [{"name": name, "mountPath": path}]}))
     };
     let os = json!({"kubernetes.io/os": "windows"});
+
     for (pod, expected) in [
         (
             change("/spec/hostNetwork", json!(true)),
@@ -113,6 +117,7 @@ fn every_conflict_names_the_field_and_the_remedy() {
         assert!(told.contains(expected), "{told}\ndoes not say\n{expected}");
         assert!(!told.contains(" | "), "one reason: {told}");
     }
+
     let mut marked = minimal();
     marked["metadata"]["annotations"]["pawl.dev/injected"] = "1".into();
     let told = refused(&marked);
@@ -122,6 +127,7 @@ fn every_conflict_names_the_field_and_the_remedy() {
         ),
         "{told}"
     );
+
     let mut mirror = minimal();
     mirror["metadata"]["annotations"]["kubernetes.io/config.mirror"] = "x".into();
     assert!(refused(&mirror).contains("a static pod"));
@@ -132,6 +138,7 @@ fn all_faults_are_reported_at_once() {
     let mut pod = change("/spec/hostNetwork", json!(true));
     pod["metadata"]["annotations"] =
         json!({"pawl.dev/policies": "", "pawl.dev/port": "0", "pawl.dev/polices": "x"});
+
     let told = refused(&pod);
     for part in [
         "pawl.dev/policies: names no policy",
@@ -160,6 +167,7 @@ fn a_pod_is_refused_until_its_policies_exist() {
         let refusals = mutate(&config(), namespace, pod).unwrap_err();
         joined(&refusals)
     };
+
     let both = told(NAMESPACE, &pod);
     assert!(
         both.starts_with("pawl.dev/policies: there is no valid LockPolicy `later` in namespace bank; create it first"),
@@ -169,6 +177,7 @@ fn a_pod_is_refused_until_its_policies_exist() {
         both.contains("`never`") && !both.contains("`jobs`"),
         "{both}"
     );
+
     // Policies of other namespaces are not used.
     assert!(told("other", &minimal()).contains("`jobs` in namespace other"));
 }
@@ -178,6 +187,7 @@ fn secrets_reach_the_sidecar_only() {
     let mut pod = change("/spec/initContainers", json!([{"name": "init"}]));
     pod["metadata"]["annotations"]["pawl.dev/policies"] = "payments,leases".into();
     apply(&mut pod);
+
     for container in Pod::try_new(&pod).unwrap().containers() {
         let mounts: Vec<&str> = container
             .mounts()
@@ -209,8 +219,9 @@ fn a_container_that_is_added_later_gets_only_what_it_lacks() {
     pod["metadata"]["annotations"]["pawl.dev/port"] = "5600".into();
     apply(&mut pod);
     let done = pod.clone();
-    // Another webhook changes the annotation, and inserts one container before the sidecar and one after the
-    // application's.
+
+    // Another webhook changes the annotations, inserts one container before the sidecar, and
+    // appends one after the application's container.
     pod["metadata"]["annotations"]["pawl.dev/port"] = "5700".into();
     pod["metadata"]["annotations"]["pawl.dev/policies"] = "jobs".into();
     let init = pod["spec"]["initContainers"].as_array_mut().unwrap();
@@ -218,7 +229,9 @@ fn a_container_that_is_added_later_gets_only_what_it_lacks() {
     let sidecar = init[1].clone();
     let containers = pod["spec"]["containers"].as_array_mut().unwrap();
     containers.push(json!({"name": "late"}));
+
     apply(&mut pod);
+
     assert_eq!(pod["spec"]["initContainers"][1], sidecar);
     assert_eq!(pod["spec"]["containers"][0], done["spec"]["containers"][0]);
     for late in [
@@ -233,6 +246,8 @@ fn a_container_that_is_added_later_gets_only_what_it_lacks() {
         assert_eq!(late["volumeMounts"][0]["name"], "pawl-token");
     }
     assert_eq!(pod["spec"]["volumes"], done["spec"]["volumes"]);
+
+    // A third review changes nothing.
     assert!(
         mutate(&config(), NAMESPACE, &pod)
             .unwrap()
@@ -247,11 +262,13 @@ fn an_injected_pod_still_cannot_mount_the_sidecars_secrets() {
     let mut pod = minimal();
     pod["metadata"]["annotations"]["pawl.dev/policies"] = "payments".into();
     apply(&mut pod);
+
     let mount = json!({"name": "pawl-secrets", "mountPath": "/x"});
     pod["spec"]["containers"]
         .as_array_mut()
         .unwrap()
         .push(json!({"name": "late", "volumeMounts": [mount]}));
+
     assert!(refused(&pod).contains("spec.containers[1].volumeMounts: mounts `pawl-secrets`"));
 }
 
@@ -261,7 +278,9 @@ fn lists_that_are_null_or_empty_are_filled() {
     pod["spec"]["volumes"] = Value::Null;
     pod["spec"]["initContainers"] = json!([]);
     pod["spec"]["containers"][0]["env"] = Value::Null;
+
     apply(&mut pod);
+
     assert_eq!(pod["spec"]["volumes"][0]["name"], "pawl-policies");
     assert_eq!(pod["spec"]["initContainers"][0]["name"], "pawl-sidecar");
     assert_eq!(pod["spec"]["containers"][0]["env"][0]["name"], "PAWL_URL");
@@ -280,22 +299,28 @@ fn the_operators_defaults_apply_without_annotations() {
     config.defaults.user = None;
     config.defaults.resources =
         crate::inject::parse_resources(r#"{"limits":{"ephemeral-storage":"64Mi"}}"#).unwrap();
+
     let mut pod = change("/spec/imagePullSecrets", json!([{"name": "mine"}]));
     let mutation = mutate(&config, NAMESPACE, &pod).unwrap();
     json_patch::patch(&mut pod, &mutation.patch).unwrap();
+
     let secrets = &pod["spec"]["imagePullSecrets"];
     assert_eq!(*secrets, json!([{"name": "mine"}, {"name": "mirror"}]));
+
     let sidecar = &pod["spec"]["initContainers"][0];
     let env = sidecar["env"].as_array().unwrap();
     assert!(env.ends_with(&further), "{env:?}");
     let formats = env.iter().filter(|one| one["name"] == "PAWL_LOG_FORMAT");
     assert_eq!(formats.count(), 1);
+
     assert_eq!(
         sidecar["resources"],
         json!({"limits": {"ephemeral-storage": "64Mi"}})
     );
+
     let security = sidecar["securityContext"].as_object().unwrap();
-    // The kubelet uses the image's user, and OpenShift assigns one for the namespace. Neither may be root.
+    // Without these fields the kubelet uses the image's user, and OpenShift assigns one from the
+    // namespace's range. Neither may be root.
     assert!(!security.contains_key("runAsUser") && !security.contains_key("runAsGroup"));
     assert_eq!(security["runAsNonRoot"], true);
 }
@@ -308,7 +333,9 @@ fn a_container_behind_an_http_proxy_reaches_the_lock_api() {
         "/spec/containers",
         json!([{"name": "app", "env": [proxy, own]}]),
     );
+
     assert_eq!(apply(&mut pod), Vec::<String>::new());
+
     let env = pod["spec"]["containers"][0]["env"].as_array().unwrap();
     let pairs: Vec<_> = env
         .iter()

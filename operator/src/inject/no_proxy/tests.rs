@@ -7,8 +7,8 @@ fn of(fields: &Value) -> Change {
 }
 
 fn env(variables: &[(&str, &str)]) -> Value {
-    let variables = variables.iter();
     let env: Vec<Value> = variables
+        .iter()
         .map(|(name, value)| json!({"name": name, "value": value}))
         .collect();
     json!({"name": "app", "env": env})
@@ -21,6 +21,7 @@ fn both_spellings_get_the_union_and_the_lock_api() {
         ("NO_PROXY", ".svc, 10.0.0.0/8,"),
         ("no_proxy", "$(HOSTS),.svc"),
     ]));
+
     let union = ".svc,10.0.0.0/8,$(HOSTS),127.0.0.1";
     assert_eq!(
         change.extended,
@@ -40,6 +41,7 @@ fn a_spelling_that_is_missing_is_added() {
         change.added,
         [json!({"name": "NO_PROXY", "value": "db,127.0.0.1"})]
     );
+
     let change = of(&env(&[("all_proxy", "socks5://proxy")]));
     assert_eq!(change.added.len(), 2);
 }
@@ -63,7 +65,8 @@ fn a_container_without_a_proxy_is_left_alone() {
     assert_eq!(of(&env(&[("PROXY", "x")])), Change::default());
 }
 
-/// Most imports have no proxy, and a warning about each of them would hide the others.
+/// Most imports contain no proxy settings, and warning about all of them would drown out the useful
+/// warnings.
 #[test]
 fn an_import_alone_causes_a_warning_only_if_its_name_says_proxy() {
     for (kind, name, is_warned) in [
@@ -83,6 +86,7 @@ fn lists_that_cannot_be_read_cause_a_warning() {
     let from = json!({"configMapKeyRef": {"name": "x", "key": "y"}});
     let with = |env: Value, import: &str| json!({"env": env, "envFrom": [{"configMapRef": {"name": import}}]});
     let proxy = json!({"name": "HTTP_PROXY", "value": "http://proxy:3128"});
+
     for fields in [
         json!({"env": [proxy, {"name": "NO_PROXY", "valueFrom": from}]}),
         with(json!([]), "cluster-Proxy"),
@@ -96,6 +100,7 @@ fn lists_that_cannot_be_read_cause_a_warning() {
         );
         assert_eq!((change.extended, change.added), (vec![], vec![]));
     }
+
     // An explicit variable takes precedence over an imported one.
     let lists =
         json!([proxy, {"name": "NO_PROXY", "value": "a"}, {"name": "no_proxy", "value": "a"}]);

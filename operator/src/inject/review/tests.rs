@@ -9,14 +9,18 @@ fn review(config: &Config, body: &[u8]) -> Result<(Value, Outcome), ReviewError>
     answered.expect("the policies are in memory")
 }
 
+/// Submits a review, checks the envelope of the reply, and returns its `response` object.
 fn ask(body: &Value) -> (Value, Outcome) {
     let (answer, outcome) = review(&config(), body.to_string().as_bytes()).unwrap();
+
     assert_eq!(answer["kind"], "AdmissionReview");
     assert_eq!(answer["apiVersion"], "admission.k8s.io/v1");
     assert_eq!(answer["response"]["uid"], body["request"]["uid"]);
+
     (answer["response"].clone(), outcome)
 }
 
+/// Returns a review of the minimal pod in which one field of the request is replaced.
 fn change(field: &str, value: Value) -> Value {
     let mut review = review_of(&minimal());
     review["request"][field] = value;
@@ -31,6 +35,7 @@ fn the_patch_is_base64_of_a_json_patch() {
         (&response["allowed"], &response["patchType"]),
         (&json!(true), &json!("JSONPatch"))
     );
+
     let patch = STANDARD
         .decode(response["patch"].as_str().unwrap())
         .unwrap();
@@ -38,12 +43,16 @@ fn the_patch_is_base64_of_a_json_patch() {
     let mut pod = minimal();
     json_patch::patch(&mut pod, &patch).unwrap();
     assert_eq!(pod["metadata"]["annotations"]["pawl.dev/injected"], "1.2.3");
+
+    // A second review of the patched pod changes nothing.
     let (again, outcome) = ask(&review_of(&pod));
     assert_eq!(
         (again["patch"].clone(), outcome),
         (Value::Null, Outcome::Unchanged)
     );
     assert_eq!(again["patchType"], Value::Null);
+
+    // A dry run gets the same response.
     let (dry, _) = ask(&change("dryRun", json!(true)));
     assert_eq!(dry, response);
 }
@@ -54,10 +63,13 @@ fn the_api_servers_own_types_read_the_answer() {
         DynamicObject,
         admission::{AdmissionRequest, AdmissionReview},
     };
+
     let mut pod = minimal();
     pod["metadata"]["name"] = "app".into();
+
     let asked: AdmissionReview<DynamicObject> = serde_json::from_value(review_of(&pod)).unwrap();
     let asked: AdmissionRequest<DynamicObject> = asked.try_into().unwrap();
+
     assert_eq!(ask(&review_of(&pod)).0["uid"], asked.uid);
 }
 
@@ -93,6 +105,7 @@ fn pods_without_the_label_are_allowed() {
     let mut unlabelled = minimal();
     unlabelled["metadata"]["labels"] = json!({"pawl.dev/inject": "false"});
     unlabelled["metadata"]["annotations"]["pawl.dev/port"] = "bad".into();
+
     for review in [
         change("operation", json!("UPDATE")),
         change("operation", json!("DELETE")),
@@ -115,6 +128,7 @@ fn other_requests_are_refused_with_the_reason() {
         change(&mut review);
         review.to_string()
     };
+
     for (body, expected) in [
         (String::new(), "json"),
         ("{".to_owned(), "json"),
@@ -145,6 +159,7 @@ fn a_refusal_and_a_warning_reach_the_user() {
     let (response, _) = ask(&review_of(&pod));
     let warning = response["warnings"][0].as_str().unwrap();
     assert!(warning.starts_with("spec.hostPID: "), "{warning}");
+
     pod["metadata"]["annotations"]["pawl.dev/policies"] = "".into();
     let (response, outcome) = ask(&review_of(&pod));
     assert_eq!(outcome, Outcome::Denied);

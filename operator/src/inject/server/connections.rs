@@ -1,4 +1,4 @@
-//! The open connections of the webhook.
+//! Serves, limits and closes the webhook's connections.
 
 use std::{convert::Infallible, sync::Arc, time::Duration};
 
@@ -15,15 +15,16 @@ use super::{DRAIN_TIMEOUT, MAX_STREAMS, TIMEOUT, Webhook};
 
 const MAX_HEADERS: usize = 64;
 const MAX_HEAD_BYTES: u32 = 16 * 1024;
-/// How often a silent HTTP/2 connection is probed.
+/// How often an idle HTTP/2 connection is pinged.
 const PING_INTERVAL: Duration = Duration::from_secs(20);
-/// How long an HTTP/1.1 connection may be idle: longer than API servers keep theirs (90 s), because a review that arrives
-/// while the connection is closed fails.
+/// How long an HTTP/1.1 connection may be idle. This exceeds the 90 s for which API servers keep
+/// idle connections, because a review fails if it arrives just as the webhook closes the
+/// connection.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(120);
-/// How long a new connection waits at the limit for another one to end by itself.
+/// How long a new connection waits for another one to close when the limit is reached.
 const ROOM_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// One task for each connection.
+/// The open connections, each of which is served by its own task.
 #[derive(Default)]
 pub(super) struct Connections {
     tasks: JoinSet<()>,
@@ -31,48 +32,58 @@ pub(super) struct Connections {
 }
 
 impl Connections {
-    /// Returns when fewer than `most` connections are open.
-    pub(super) async fn make_room(&mut self, most: usize) {
+    /// Waits until fewer than `max_connections` are open. If none closes within
+    /// [`CAPACITY_TIMEOUT`], closes all of them.
+    pub(super) async fn make_room(&mut self, max_connections: usize) {
         while self.tasks.try_join_next().is_some() {}
-        let is_full = self.tasks.len() >= most;
+
+        let is_full = self.tasks.len() >= max_connections;
         if is_full && timeout(ROOM_TIMEOUT, self.tasks.join_next()).await.is_err() {
-            tracing::warn!(most, "the webhook has too many connections, closing them");
+            tracing::warn!(
+                max_connections,
+                "the webhook has too many connections, closing them"
+            );
             self.close().await;
         }
     }
 
-    /// Serves a connection. Errors are caused by the peer: they are logged at debug level and end only this connection.
+    /// Spawns a task that serves a connection. Errors are caused by the peer, so they are only
+    /// logged at debug level, and close only this connection.
     pub(super) fn serve(&mut self, handshake: Accept<TcpStream>, webhook: Arc<Webhook>) {
         let watcher = self.graceful.watcher();
         self.tasks.spawn(async move {
             let stream = match timeout(TIMEOUT, handshake).await {
                 Ok(Ok(stream)) => stream,
-                Ok(Err(error)) => return tracing::debug!(%error, "a handshake failed"),
-                Err(_) => return tracing::debug!("a handshake took too long"),
+                Ok(Err(error)) => return tracing::debug!(%error, "TLS handshake failed"),
+                Err(_) => return tracing::debug!("TLS handshake timed out"),
             };
+
             let builder = builder(stream.get_ref().1.alpn_protocol() == Some(b"h2"));
             let service = service_fn(move |request| {
                 let webhook = Arc::clone(&webhook);
                 async move { Ok::<_, Infallible>(webhook.answer(request).await) }
             });
+
             let connection = builder.serve_connection(TokioIo::new(stream), service);
             if let Err(error) = watcher.watch(connection).await {
-                tracing::debug!(%error, "a connection failed");
+                tracing::debug!(%error, "webhook connection failed");
             }
         });
     }
 
-    /// Closes each connection after its pending reviews, or after [`DRAIN_TIMEOUT`].
+    /// Closes each connection once its pending reviews have finished, or after [`DRAIN_TIMEOUT`] at
+    /// the latest.
     pub(super) async fn close(&mut self) {
         let closed = std::mem::take(&mut self.graceful).shutdown();
         if timeout(DRAIN_TIMEOUT, closed).await.is_err() {
-            tracing::warn!("connections of the webhook did not end in time");
+            tracing::warn!("webhook connections did not drain in time");
         }
         self.tasks.shutdown().await;
     }
 }
 
-/// Uses the protocol that the handshake negotiated. Detecting it from the first bytes would have no timeout.
+/// Configures a connection for the protocol that the TLS handshake negotiated. Hyper could detect
+/// the protocol from the first bytes instead, but that has no timeout.
 fn builder(is_h2: bool) -> auto::Builder<Streams> {
     let mut builder = auto::Builder::new(Streams::default());
     builder
@@ -88,6 +99,7 @@ fn builder(is_h2: bool) -> auto::Builder<Streams> {
         .max_header_list_size(MAX_HEAD_BYTES)
         .keep_alive_interval(PING_INTERVAL)
         .keep_alive_timeout(TIMEOUT);
+
     if is_h2 {
         builder.http2_only()
     } else {
@@ -95,7 +107,8 @@ fn builder(is_h2: bool) -> auto::Builder<Streams> {
     }
 }
 
-/// The requests of an HTTP/2 connection. They end with it, so that no task is detached.
+/// Runs the requests of an HTTP/2 connection as tasks that are aborted with the connection
+/// (invariant: Owned tasks).
 #[derive(Clone, Default)]
 struct Streams(Arc<Mutex<JoinSet<()>>>);
 

@@ -1,4 +1,4 @@
-//! Tests over real sockets, with a test certificate.
+//! Tests the server over real sockets, with a self-signed certificate.
 
 use std::net::SocketAddr;
 
@@ -22,6 +22,7 @@ use crate::inject::fixtures::{config, minimal, review_of};
 
 const NAME: &str = "pawl-webhook.pawl.svc";
 
+/// A running webhook server, and what a client needs to connect to it.
 struct Server {
     address: SocketAddr,
     roots: RootCertStore,
@@ -40,9 +41,11 @@ impl Server {
         resolver.add(NAME, certified).unwrap();
         let mut roots = RootCertStore::empty();
         roots.add(made.cert.der().clone()).unwrap();
+
         let registry = Registry::new();
         let mut webhook = Webhook::new(config(), &registry).unwrap();
         webhook.most = most;
+
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
         let (stop, stopped) = oneshot::channel::<()>();
@@ -51,6 +54,7 @@ impl Server {
         task.spawn(webhook.serve(listener, tls, async {
             let _ = stopped.await;
         }));
+
         Self {
             address,
             roots,
@@ -71,6 +75,7 @@ impl Server {
             .with_root_certificates(self.roots.clone())
             .with_no_client_auth();
         tls.alpn_protocols = alpn.iter().map(|name| name.to_vec()).collect();
+
         let stream = TcpStream::connect(self.address).await.unwrap();
         let name = ServerName::try_from(NAME).unwrap();
         let connector = TlsConnector::from(Arc::new(tls));
@@ -85,11 +90,14 @@ impl Server {
             "{head}\r\nHost: {NAME}\r\nConnection: close\r\nContent-Length: {length}\r\n\r\n"
         );
         stream.write_all(head.as_bytes()).await.unwrap();
-        // The answer may arrive before the whole body was sent.
+
+        // The write may fail, because the server can respond and close the connection before it has
+        // received the whole body.
         let _ = stream.write_all(body).await;
         answer(&mut stream).await
     }
 
+    /// Returns the number of reviews that the metric counts for `result`.
     fn counted(&self, result: &str) -> u64 {
         let families = self.registry.gather();
         let family = families
@@ -108,13 +116,15 @@ impl Server {
     }
 }
 
-/// Reads until the peer closes the connection in any way.
+/// Reads until the server closes or resets the connection, and returns the status and the JSON
+/// body. The status is 0 if there was no response.
 async fn answer(stream: &mut TlsStream<TcpStream>) -> (u16, Value) {
     let mut out = Vec::new();
     let mut chunk = [0; 4096];
     while let Ok(read @ 1..) = stream.read(&mut chunk).await {
         out.extend_from_slice(&chunk[..read]);
     }
+
     let text = String::from_utf8(out).unwrap();
     let (head, body) = text.split_once("\r\n\r\n").unwrap_or((&text, ""));
     let status = head.split(' ').nth(1).unwrap_or("0").parse().unwrap();
@@ -134,13 +144,16 @@ async fn is_closed(stream: &mut TlsStream<TcpStream>) -> bool {
 #[tokio::test]
 async fn reviews_are_answered_and_counted() {
     let mut server = Server::start(8).await;
+
     let (status, body) = server.call(POST, &good()).await;
     assert_eq!((status, &body["response"]["allowed"]), (200, &json!(true)));
+
     let mut denied = minimal();
     denied["metadata"]["annotations"]["pawl.dev/port"] = "0".into();
     let denied = review_of(&denied).to_string();
     let (status, body) = server.call(POST, denied.as_bytes()).await;
     assert_eq!((status, &body["response"]["allowed"]), (200, &json!(false)));
+
     assert_eq!(
         (server.counted("patched"), server.counted("denied")),
         (1, 1)
@@ -153,6 +166,7 @@ async fn other_requests_get_a_status_and_a_problem() {
     let mut server = Server::start(8).await;
     let large = vec![b' '; MAX_BODY_BYTES + 1];
     let text = "POST /inject HTTP/1.1\r\nContent-Type: text/plain";
+
     for (head, body, status, code) in [
         (POST, &b"{"[..], 400, "invalid_review"),
         (POST, b"{}", 400, "invalid_review"),
@@ -171,6 +185,7 @@ async fn other_requests_get_a_status_and_a_problem() {
         let (told, problem) = server.call(head, body).await;
         assert_eq!((told, &problem["code"]), (status, &json!(code)), "{head}");
     }
+
     assert_eq!(server.counted("invalid"), 5);
     server.end().await;
 }
@@ -181,13 +196,16 @@ async fn an_endless_body_is_refused_at_the_maximum_size() {
     let mut stream = server.connect().await;
     let head = format!("{POST}\r\nHost: x\r\nTransfer-Encoding: chunked\r\n\r\n");
     stream.write_all(head.as_bytes()).await.unwrap();
+
     let chunk = format!("10000\r\n{}\r\n", " ".repeat(0x10000));
     let mut sent = 0;
     while sent < 4 * MAX_BODY_BYTES && stream.write_all(chunk.as_bytes()).await.is_ok() {
         sent += 0x10000;
     }
+
     let (status, _) = answer(&mut stream).await;
-    // The answer is lost if the rest of the body arrives at a closed socket.
+    // The response can be lost, because the rest of the body arrives at a closed socket and resets
+    // the connection.
     assert!(status == 413 || status == 0, "{status}");
     while server.counted("invalid") < 1 {
         tokio::task::yield_now().await;
@@ -200,6 +218,7 @@ async fn http2_is_used_if_it_is_negotiated() {
     let mut server = Server::start(8).await;
     let stream = server.connect_with(&[b"h2", b"http/1.1"]).await;
     assert_eq!(stream.get_ref().1.alpn_protocol(), Some(&b"h2"[..]));
+
     let io = hyper_util::rt::TokioIo::new(stream);
     let executor = hyper_util::rt::TokioExecutor::new();
     let (mut sender, driver) = hyper::client::conn::http2::handshake(executor, io)
@@ -207,6 +226,7 @@ async fn http2_is_used_if_it_is_negotiated() {
         .unwrap();
     let mut drivers = JoinSet::new();
     drivers.spawn(driver);
+
     for _ in 0..3 {
         let request = Request::post(format!("https://{NAME}/inject"))
             .header(CONTENT_TYPE, "application/json; charset=utf-8")
@@ -216,6 +236,7 @@ async fn http2_is_used_if_it_is_negotiated() {
         assert_eq!(response.status(), 200);
         response.into_body().collect().await.unwrap();
     }
+
     assert_eq!(server.counted("patched"), 3);
     server.end().await;
 }
@@ -228,31 +249,37 @@ async fn slow_clients_get_a_timeout_or_are_disconnected() {
     let mut one = [0; 1];
     let start = format!("{POST}\r\nHost: x\r\nContent-Length: 100\r\n\r\n{{");
     body.write_all(start.as_bytes()).await.unwrap();
-    let (told, unshaken) = timeout(TIMEOUT * 3, async {
+
+    let ((status, problem), silent_read) = timeout(TIMEOUT * 3, async {
         tokio::join!(answer(&mut body), silent.read(&mut one))
     })
     .await
-    .expect("both end by themselves");
-    assert_eq!((told.0, &told.1["code"]), (408, &json!("body_timeout")));
-    assert!(!matches!(unshaken, Ok(1..)));
+    .expect("the server should time out both clients");
+
+    assert_eq!((status, &problem["code"]), (408, &json!("body_timeout")));
+    assert!(!matches!(silent_read, Ok(1..)));
     server.end().await;
 }
 
-/// API servers keep idle connections for 90 s. A review that is sent while the webhook closes its connection fails.
+/// API servers keep idle connections for 90 s, and a review fails if it is sent just as the webhook
+/// closes the connection.
 #[tokio::test]
 async fn idle_connections_stay_open_for_as_long_as_api_servers_keep_them() {
     let mut server = Server::start(8).await;
     let mut stream = server.connect().await;
+
     for _ in 0..2 {
         let request = b"GET / HTTP/1.1\r\nHost: x\r\n\r\n";
         stream.write_all(request).await.unwrap();
         let mut answer = [0; 1024];
         let read = stream.read(&mut answer).await.unwrap();
         assert!(answer[..read].starts_with(b"HTTP/1.1 404"), "{read}");
+
         tokio::time::pause();
         tokio::time::advance(Duration::from_secs(90)).await;
         tokio::time::resume();
     }
+
     server.end().await;
 }
 
@@ -268,6 +295,8 @@ async fn at_the_limit_idle_connections_are_closed_and_pending_reviews_are_answer
     busy.write_all(head.as_bytes()).await.unwrap();
     busy.write_all(&review[..10]).await.unwrap();
     let mut idle = server.connect().await;
+
+    // A third connection exceeds the limit, so the server closes the other two.
     let others = async {
         assert!(is_closed(&mut idle).await);
         busy.write_all(&review[10..]).await.unwrap();
@@ -275,6 +304,7 @@ async fn at_the_limit_idle_connections_are_closed_and_pending_reviews_are_answer
     };
     let both = async { tokio::join!(server.call(POST, &review), others) };
     let (third, pending) = timeout(TIMEOUT, both).await.unwrap();
+
     assert_eq!((third.0, pending.0), (200, 200));
     server.end().await;
 }
@@ -284,6 +314,7 @@ async fn a_head_that_never_ends_does_not_keep_others_out() {
     let mut server = Server::start(1).await;
     let mut stuck = server.connect().await;
     stuck.write_all(b"POST /inject HTTP/1.1\r\n").await.unwrap();
+
     let answered = timeout(DRAIN_TIMEOUT * 2, server.call(POST, &good())).await;
     assert_eq!(answered.unwrap().0, 200);
     assert!(is_closed(&mut stuck).await);
@@ -302,19 +333,24 @@ async fn pending_reviews_are_answered_at_shutdown() {
     );
     busy.write_all(head.as_bytes()).await.unwrap();
     busy.write_all(&review[..10]).await.unwrap();
-    // The first request on a second connection shows that the server has processed everything before it.
+
+    // A response on a later connection shows that the server has processed everything that was sent
+    // before.
     assert_eq!(server.call(POST, &review).await.0, 200);
+
     server.stop.take();
     assert!(is_closed(&mut idle).await);
     while TcpStream::connect(server.address).await.is_ok() {
         tokio::task::yield_now().await;
     }
+
     busy.write_all(&review[10..]).await.unwrap();
     let (status, body) = answer(&mut busy).await;
     assert_eq!((status, &body["response"]["allowed"]), (200, &json!(true)));
+
     timeout(TIMEOUT, server.end())
         .await
-        .expect("nothing is left");
+        .expect("shutdown should have nothing left to wait for");
 }
 
 #[tokio::test]
@@ -323,8 +359,9 @@ async fn a_review_that_does_not_end_does_not_block_shutdown() {
     let mut stuck = server.connect().await;
     let head = format!("{POST}\r\nHost: x\r\nContent-Length: 100\r\n\r\n{{");
     stuck.write_all(head.as_bytes()).await.unwrap();
+
     timeout(DRAIN_TIMEOUT * 2, server.end())
         .await
-        .expect("it is bounded");
+        .expect("shutdown should finish after the drain timeout");
     assert!(is_closed(&mut stuck).await);
 }

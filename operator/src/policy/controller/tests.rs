@@ -1,4 +1,4 @@
-//! Tests of the controllers against an API server in memory, in paused time.
+//! Tests of the controllers, run against an in-memory API server with paused time.
 
 use std::rc::Rc;
 
@@ -27,30 +27,32 @@ struct Scene {
 }
 
 impl Scene {
-    /// Runs `scenario` while a new leader works.
+    /// Starts the controller as a new leader, and runs it until `scenario` completes.
     async fn led(&self, scenario: impl Future<Output = ()>) {
         tokio::select! {
-            () = self.controller.lead(None) => panic!("the controller ended"),
+            () = self.controller.lead(None) => panic!("the controller stopped"),
             () = in_step(&self.hand, Duration::from_millis(100)) => {}
             () = scenario => {}
         }
     }
 
-    /// Takes the writes since the last time, as method and the end of the path.
+    /// Removes the recorded calls, and returns the writes among them as the method and the last
+    /// path segment, such as `PUT payments`.
     fn writes(&self) -> Vec<String> {
-        let outline = |call: Call| {
+        let summarize = |call: Call| {
             let last = call.path.rsplit('/').next().unwrap();
             format!("{} {}", call.method, last.replace("pawl-policy-", ""))
         };
-        self.api.writes().into_iter().map(outline).collect()
+        self.api.writes().into_iter().map(summarize).collect()
     }
 
-    /// The reason of a condition of the policy.
+    /// Returns the reason of the policy's condition at `index`: 0 is `Accepted`, 1 is
+    /// `BackendReady`, 2 is `Propagated` and 3 is `Ready`.
     fn reason(&self, index: usize) -> Value {
         self.api.get(POLICY).unwrap()["status"]["conditions"][index]["reason"].clone()
     }
 
-    /// The text that sidecars read; empty if there is none.
+    /// Returns the policy document that sidecars mount, or an empty string if there is none.
     fn mounted(&self) -> String {
         let map = self.api.get(MAP).unwrap_or_default();
         let text = map["data"]["payments.yaml"].as_str();
@@ -60,7 +62,7 @@ impl Scene {
 
 async fn run_scene<F: Future<Output = ()>>(scenario: impl FnOnce(Rc<Scene>) -> F) {
     let (clock, hand) = Clock::manual();
-    let (api, client, serving) = FakeApi::new(clock.clone());
+    let (api, client, server) = FakeApi::new(clock.clone());
     let controller = Controller {
         client,
         instance: "pawl-operator-a".to_owned(),
@@ -68,14 +70,15 @@ async fn run_scene<F: Future<Output = ()>>(scenario: impl FnOnce(Rc<Scene>) -> F
         metrics: Metrics::register(&prometheus::Registry::new()).unwrap(),
         readiness: Readiness::new(),
     };
-    let scene = Scene {
+    let harness = Scene {
         api,
         hand,
         controller,
     };
+
     tokio::select! {
-        () = serving => panic!("the API server ended"),
-        () = scenario(Rc::new(scene)) => {}
+        () = server => panic!("the API server stopped"),
+        () = scenario(Rc::new(harness)) => {}
     }
 }
 
@@ -95,7 +98,8 @@ fn in_memory() -> Value {
     policy("u-1", &json!({"backend": {"memory": {}}}))
 }
 
-/// A policy for `Correctness` whose uid is the name of its server.
+/// Returns a `Correctness` policy that uses the Postgres server `server`. The server's name is also
+/// the policy's uid.
 fn at_server(server: &str) -> Value {
     let backend = json!({"postgres": {"url": format!("postgres://{server}:5432/app")}});
     let lease = json!({"ttl": "2s", "maxTtl": "5s"});
@@ -113,58 +117,67 @@ fn pod(status: &Value) -> Value {
 
 #[tokio::test(start_paused = true)]
 async fn a_policy_is_written_when_it_changes_and_never_else() {
-    run_scene(|scene| async move {
-        scene.api.put(POLICY, in_memory());
+    run_scene(|harness| async move {
+        harness.api.put(POLICY, in_memory());
+
         let scenario = async {
             pass(1).await;
-            let first = [
+            let initial_writes = [
                 "POST configmaps",
                 "PUT payments",
                 "PATCH status",
                 "POST events",
             ];
-            assert_eq!(scene.writes(), first);
-            assert_eq!(scene.reason(0), "Valid");
-            pass(15 * 60).await;
-            assert_eq!(scene.api.calls().len(), 0);
+            assert_eq!(harness.writes(), initial_writes);
+            assert_eq!(harness.reason(0), "Valid");
 
+            // An unchanged policy causes no calls, even across a periodic resync.
+            pass(15 * 60).await;
+            assert_eq!(harness.api.calls().len(), 0);
+
+            // An edit of the policy is delivered.
             let edit = json!({"metadata": {"generation": 5}, "spec": {"lease": {"ttl": "20s"}}});
-            scene.api.patch(POLICY, &edit);
+            harness.api.patch(POLICY, &edit);
             pass(1).await;
-            assert_eq!(scene.writes(), ["PUT payments", "PATCH status"]);
-            let rendered = scene.mounted();
+            assert_eq!(harness.writes(), ["PUT payments", "PATCH status"]);
+            let rendered = harness.mounted();
             assert!(rendered.contains("ttl: 20s"), "{rendered}");
 
+            // An edit of the ConfigMap's data is reverted, but added labels are kept.
             let data = json!({"payments.yaml": "nonsense", "more.yaml": ""});
             let edit = json!({"metadata": {"labels": {"team": "a"}}, "data": data});
-            scene.api.patch(MAP, &edit);
+            harness.api.patch(MAP, &edit);
             pass(1).await;
-            assert_eq!(scene.writes(), ["PUT payments"]);
-            let map = scene.api.get(MAP).unwrap();
+            assert_eq!(harness.writes(), ["PUT payments"]);
+            let map = harness.api.get(MAP).unwrap();
             assert_eq!(map["data"], json!({"payments.yaml": rendered}));
             assert_eq!(map["metadata"]["labels"]["team"], "a");
         };
-        scene.led(scenario).await;
+        harness.led(scenario).await;
     })
     .await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn invalid_and_deleted_policies_are_not_rendered() {
-    let status = ["PATCH status", "POST events"].as_slice();
+    let status_writes = ["PATCH status", "POST events"].as_slice();
     let deleted = json!({"metadata": {"deletionTimestamp": "2026-01-01T00:00:00Z"}});
     for (patch, writes) in [
-        (json!({"spec": {"quorum": 3}}), status),
-        (json!({"spec": "nonsense"}), status),
-        (json!({"spec": {"backend": {"memory": null}}}), status),
+        (json!({"spec": {"quorum": 3}}), status_writes),
+        (json!({"spec": "nonsense"}), status_writes),
+        (
+            json!({"spec": {"backend": {"memory": null}}}),
+            status_writes,
+        ),
         (deleted, &[]),
     ] {
-        run_scene(|scene| async move {
-            scene.api.put(POLICY, in_memory());
-            scene.api.patch(POLICY, &patch);
-            scene.led(pass(1)).await;
-            assert_eq!(scene.writes(), writes, "{patch}");
-            assert_eq!(scene.reason(0) == "Invalid", !writes.is_empty());
+        run_scene(|harness| async move {
+            harness.api.put(POLICY, in_memory());
+            harness.api.patch(POLICY, &patch);
+
+            harness.led(pass(1)).await;
+            assert_eq!(harness.writes(), writes, "{patch}");
+            assert_eq!(harness.reason(0) == "Invalid", !writes.is_empty());
         })
         .await;
     }
@@ -173,12 +186,13 @@ async fn invalid_and_deleted_policies_are_not_rendered() {
 #[tokio::test(start_paused = true)]
 async fn a_foreign_config_map_is_not_overwritten() {
     for path in [MAP, RECORD] {
-        run_scene(|scene| async move {
-            scene.api.put(path, json!({"data": {"mine": "yes"}}));
-            scene.api.put(POLICY, at_server("a"));
-            scene.led(pass(1)).await;
-            assert_eq!(scene.writes(), ["PATCH status", "POST events"]);
-            assert_eq!(scene.reason(0), "Conflict");
+        run_scene(|harness| async move {
+            harness.api.put(path, json!({"data": {"mine": "yes"}}));
+            harness.api.put(POLICY, at_server("a"));
+
+            harness.led(pass(1)).await;
+            assert_eq!(harness.writes(), ["PATCH status", "POST events"]);
+            assert_eq!(harness.reason(0), "Conflict");
         })
         .await;
     }
@@ -186,123 +200,139 @@ async fn a_foreign_config_map_is_not_overwritten() {
 
 #[tokio::test(start_paused = true)]
 async fn a_failed_reconcile_is_retried_with_growing_pauses_but_a_refused_event_is_not() {
-    run_scene(|scene| async move {
-        scene.api.put(POLICY, in_memory());
-        scene.api.refuse_below(Some(("/api/v1/namespaces/", 403)));
+    run_scene(|harness| async move {
+        harness.api.put(POLICY, in_memory());
+        harness.api.refuse_below(Some(("/api/v1/namespaces/", 403)));
+
         let scenario = async {
             pass(60).await;
-            let calls = scene.api.calls();
-            let tries = calls.iter().filter(|call| call.code == 403).count();
-            assert!((5..=9).contains(&tries), "{tries} tries");
-            scene.api.refuse_below(Some(("/apis/events.k8s.io/", 500)));
+            let calls = harness.api.calls();
+            let attempts = calls.iter().filter(|call| call.code == 403).count();
+            assert!((5..=9).contains(&attempts), "{attempts} attempts");
+
+            harness
+                .api
+                .refuse_below(Some(("/apis/events.k8s.io/", 500)));
             pass(120).await;
-            assert_eq!(scene.reason(0), "Valid");
-            assert_eq!(scene.writes()[2..], ["PATCH status", "POST events"]);
+            assert_eq!(harness.reason(0), "Valid");
+            assert_eq!(harness.writes()[2..], ["PATCH status", "POST events"]);
         };
-        scene.led(scenario).await;
+        harness.led(scenario).await;
     })
     .await;
 }
 
-/// The order matters if the operator ends between the writes.
+/// The order of the writes matters if the operator exits between them.
 #[tokio::test(start_paused = true)]
 async fn a_policy_for_correctness_is_recorded_before_it_is_delivered_and_forgotten_after_its_leases()
  {
-    run_scene(|scene| async move {
-        scene.api.put(POLICY, at_server("a"));
-        scene.api.put(POD, pod(&json!({})));
-        scene.api.patch(POD, &json!({"spec": {"nodeName": "node"}}));
+    run_scene(|harness| async move {
+        harness.api.put(POLICY, at_server("a"));
+        harness.api.put(POD, pod(&json!({})));
+        harness
+            .api
+            .patch(POD, &json!({"spec": {"nodeName": "node"}}));
+
         let scenario = async {
             pass(1).await;
-            let maps = [
+            let config_map_writes = [
                 "POST configmaps",
                 "PUT payments.place",
                 "POST configmaps",
                 "PUT payments",
             ];
-            assert_eq!(scene.writes()[..4], maps);
+            assert_eq!(harness.writes()[..4], config_map_writes);
+
             for path in [POLICY, MAP, POD] {
-                scene.api.delete(path);
+                harness.api.delete(path);
             }
-            // The pod's grace period, the kubelet's delay and `maxTtl`.
+
+            // The record is kept for 45 s: the pod's grace period, plus the kubelet's delay, plus
+            // `maxTtl`.
             pass(44).await;
-            assert!(scene.api.get(RECORD).is_some());
+            assert!(harness.api.get(RECORD).is_some());
             pass(12).await;
-            assert_eq!(scene.writes(), ["DELETE payments.place"]);
+            assert_eq!(harness.writes(), ["DELETE payments.place"]);
         };
-        scene.led(scenario).await;
+        harness.led(scenario).await;
     })
     .await;
 }
 
-/// Deleting the ConfigMap makes sidecars release the old policy. The record is written first, because the ConfigMap
-/// was the only trace of the old place.
+/// Deleting the ConfigMap makes sidecars stop using the old policy. The record must be written
+/// first, because the ConfigMap is the only trace of the old storage location.
 #[tokio::test(start_paused = true)]
 async fn a_policy_that_is_recreated_at_another_server_is_held_back() {
-    run_scene(|scene| async move {
+    run_scene(|harness| async move {
         let old = serde_json::from_value(at_server("a")).unwrap();
-        scene.api.put(MAP, json!(render::config_map(&old)));
-        scene.api.put(POLICY, at_server("b"));
+        harness.api.put(MAP, json!(render::config_map(&old)));
+        harness.api.put(POLICY, at_server("b"));
+
         let scenario = async {
             pass(4).await;
-            let maps = ["POST configmaps", "PUT payments.place", "DELETE payments"];
-            assert_eq!(scene.writes()[..3], maps);
-            assert_eq!(scene.api.get(RECORD).unwrap()["data"]["uid"], "a");
-            assert_eq!(scene.reason(2), "HeldBack");
-            assert_eq!(scene.mounted(), "");
-            pass(3).await;
-            assert!(scene.mounted().contains("//b:"));
+            let config_map_writes = ["POST configmaps", "PUT payments.place", "DELETE payments"];
+            assert_eq!(harness.writes()[..3], config_map_writes);
+            assert_eq!(harness.api.get(RECORD).unwrap()["data"]["uid"], "a");
+            assert_eq!(harness.reason(2), "HeldBack");
+            assert_eq!(harness.mounted(), "");
 
-            // No pod has used this one, but one could until its ConfigMap is deleted.
-            scene.writes();
-            scene.api.put(POLICY, at_server("c"));
+            pass(3).await;
+            assert!(harness.mounted().contains("//b:"));
+
+            // No pod has used policy `b`, but a new pod could until the ConfigMap is deleted.
+            harness.writes();
+            harness.api.put(POLICY, at_server("c"));
             pass(1).await;
-            assert_eq!(scene.writes()[0], "DELETE payments");
-            assert!(scene.mounted().contains("//c:"));
+            assert_eq!(harness.writes()[0], "DELETE payments");
+            assert!(harness.mounted().contains("//c:"));
         };
-        scene.led(scenario).await;
+        harness.led(scenario).await;
     })
     .await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_policy_is_reconciled_while_its_pods_change_all_the_time() {
-    run_scene(|scene| async move {
-        scene.api.put(POLICY, in_memory());
+    run_scene(|harness| async move {
+        harness.api.put(POLICY, in_memory());
+
         let scenario = async {
             for round in 0..60 {
                 let mut pod = pod(&json!({}));
                 if round == 30 {
-                    scene
+                    harness
                         .api
                         .patch(POLICY, &json!({"metadata": {"generation": 5}}));
                 }
                 if round >= 45 {
                     pod["spec"]["initContainers"] = json!([]);
                 }
-                scene.api.put(POD, pod);
+                harness.api.put(POD, pod);
                 tokio::time::sleep(Duration::from_millis(30)).await;
             }
-            assert!(scene.mounted().contains("generation: 5"));
-            assert_eq!(scene.reason(2), "SidecarMissing");
+
+            assert!(harness.mounted().contains("generation: 5"));
+            assert_eq!(harness.reason(2), "SidecarMissing");
         };
-        scene.led(scenario).await;
+        harness.led(scenario).await;
     })
     .await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_restart_is_noted_in_one_annotation_of_the_pod_that_was_read() {
-    run_scene(|scene| async move {
+    run_scene(|harness| async move {
         let since = "2026-01-01T00:00:05Z";
         let app = json!({
             "name": "app", "image": "", "imageID": "", "ready": true, "restartCount": 1,
             "state": {"running": {"startedAt": since}}, "lastState": {"terminated": {"exitCode": 137}},
         });
         let status = json!({"podIP": "127.0.0.1", "containerStatuses": [app]});
-        scene.api.put(POD, pod(&status));
-        scene.led(pass(1)).await;
-        let patch = scene.api.writes().remove(0);
+        harness.api.put(POD, pod(&status));
+
+        harness.led(pass(1)).await;
+
+        let patch = harness.api.writes().remove(0);
         let metadata = json!({"resourceVersion": "1", "annotations": {"pawl.dev/restarted": since}});
         assert_eq!((patch.method, patch.code), (Method::PATCH, 200));
         assert_eq!(patch.body, json!({"metadata": metadata}));
@@ -310,13 +340,15 @@ async fn a_restart_is_noted_in_one_annotation_of_the_pod_that_was_read() {
     .await;
 }
 
-/// A watch delivers one event at a time, and only while it is polled.
+/// A watch delivers one event at a time and only while it is polled, so batching must keep polling
+/// it.
 #[tokio::test(start_paused = true)]
 async fn a_batch_does_not_slow_down_its_watch() {
     let changes = stream::iter(0..1_000).then(|n| async move {
         tokio::time::sleep(Duration::from_millis(1)).await;
         vec![n]
     });
-    let all = tokio::time::timeout(Duration::from_secs(2), batched(changes).count());
-    assert_eq!(all.await, Ok(1_000));
+
+    let count = tokio::time::timeout(Duration::from_secs(2), batched(changes).count());
+    assert_eq!(count.await, Ok(1_000));
 }

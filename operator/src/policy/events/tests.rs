@@ -1,5 +1,6 @@
 use super::*;
 
+/// Builds a status from (type, status, reason) tuples. Each message is too long for an event.
 fn status(conditions: &[(&str, &str, &str)]) -> LockPolicyStatus {
     let condition = |(r#type, status, reason): &(&str, &str, &str)| Condition {
         type_: (*r#type).to_owned(),
@@ -15,38 +16,47 @@ fn status(conditions: &[(&str, &str, &str)]) -> LockPolicyStatus {
     }
 }
 
+/// Returns the events for a status change as (is_warning, reason) pairs.
 fn events_of(before: &[(&str, &str, &str)], after: &[(&str, &str, &str)]) -> Vec<(bool, String)> {
     let events = of(&status(before), &status(after));
-    let outline = |event: Event| {
+    let summarize = |event: Event| {
         assert!(event.note.unwrap().len() <= 1024);
         (event.type_ == EventType::Warning, event.reason)
     };
-    events.into_iter().map(outline).collect()
+    events.into_iter().map(summarize).collect()
 }
 
 #[test]
 fn a_transition_makes_one_event_of_the_right_type() {
-    let well = [("BackendReady", "True", "Connected")];
+    let healthy = [("BackendReady", "True", "Connected")];
     let down = [("BackendReady", "False", "Unreachable")];
-    let barred = [("BackendReady", "False", "AuthFailed")];
-    assert_eq!(events_of(&[], &well), [(false, "Connected".to_owned())]);
-    assert_eq!(events_of(&well, &down), [(true, "Unreachable".to_owned())]);
-    assert_eq!(events_of(&down, &barred), [(true, "AuthFailed".to_owned())]);
+    let auth_failed = [("BackendReady", "False", "AuthFailed")];
+
+    assert_eq!(events_of(&[], &healthy), [(false, "Connected".to_owned())]);
+    assert_eq!(
+        events_of(&healthy, &down),
+        [(true, "Unreachable".to_owned())]
+    );
+    assert_eq!(
+        events_of(&down, &auth_failed),
+        [(true, "AuthFailed".to_owned())]
+    );
     assert_eq!(events_of(&down, &down), []);
-    assert_eq!(events_of(&well, &well), []);
+    assert_eq!(events_of(&healthy, &healthy), []);
 }
 
 #[test]
 fn transient_reasons_make_no_event() {
     let current = [("Propagated", "True", "UpToDate")];
-    for passing in [
+    for transient in [
         ("Propagated", "False", "Pending"),
         ("Propagated", "True", "NoPods"),
         ("BackendReady", "Unknown", "Unknown"),
         ("Ready", "False", "NotReady"),
     ] {
-        assert_eq!(events_of(&current, &[passing]), [], "{passing:?}");
+        assert_eq!(events_of(&current, &[transient]), [], "{transient:?}");
     }
+
     assert_eq!(
         events_of(&current, &[("Propagated", "False", "SidecarMissing")]),
         [(true, "SidecarMissing".to_owned())]

@@ -3,10 +3,10 @@ use serde_json::{Value, json};
 use super::*;
 
 fn place(purpose: &str, server: &str) -> StorageLocation {
-    let place: Value = json!({
+    let location: Value = json!({
         "purpose": purpose, "prefix": "", "backend": {"etcd": {"endpoints": [format!("http://{server}:2379")]}},
     });
-    serde_json::from_value(place).unwrap()
+    serde_json::from_value(location).unwrap()
 }
 
 fn earlier(purpose: &str, server: &str) -> Record {
@@ -17,19 +17,19 @@ fn earlier(purpose: &str, server: &str) -> Record {
     }
 }
 
-fn holders(using: &[&str], unresponsive: &[&str], quiet: u64) -> Holders {
+fn holders(using: &[&str], unresponsive: &[&str], quiet_secs: u64) -> Holders {
     let owned = |names: &[&str]| names.iter().map(|name| (*name).to_owned()).collect();
     Holders {
         using: owned(using),
         unresponsive: owned(unresponsive),
-        quiet: Duration::from_secs(quiet),
+        quiet: Duration::from_secs(quiet_secs),
     }
 }
 
-fn waits(pods: &[&str], left: u64) -> Handover {
+fn waits(pods: &[&str], remaining_secs: u64) -> Handover {
     Handover::Wait(Wait {
         pods: pods.iter().map(|name| (*name).to_owned()).collect(),
-        left: Duration::from_secs(left),
+        left: Duration::from_secs(remaining_secs),
         max_ttl: ApiDuration::from_secs(60),
     })
 }
@@ -44,6 +44,7 @@ fn a_policy_recreated_at_another_server_waits_for_all_old_leases() {
     ] {
         let earlier = earlier(old, "one");
         let decide = |holders: &Holders| decide("new", &place(new, "two"), Some(&earlier), holders);
+
         assert_eq!(decide(&busy), waits(&["a", "b"], 50), "{old} to {new}");
         assert_eq!(decide(&holders(&[], &["a"], 90)), waits(&["a"], 0));
         assert_eq!(decide(&holders(&[], &[], 59)), waits(&[], 1));
@@ -54,22 +55,30 @@ fn a_policy_recreated_at_another_server_waits_for_all_old_leases() {
 #[test]
 fn policies_that_stay_or_are_for_efficiency_do_not_wait() {
     let busy = holders(&["b"], &["a"], 0);
-    let correct = earlier("Correctness", "one");
-    let same = decide("new", &place("Correctness", "one"), Some(&correct), &busy);
+
+    let correctness = earlier("Correctness", "one");
+    let same = decide(
+        "new",
+        &place("Correctness", "one"),
+        Some(&correctness),
+        &busy,
+    );
     assert_eq!(same, Handover::Allowed, "recreated without changes");
-    let efficient = earlier("Efficiency", "one");
-    let moved = decide("new", &place("Efficiency", "two"), Some(&efficient), &busy);
+
+    let efficiency = earlier("Efficiency", "one");
+    let moved = decide("new", &place("Efficiency", "two"), Some(&efficiency), &busy);
     assert_eq!(moved, Handover::Allowed);
+
     let first = decide(
         "new",
         &place("Correctness", "one"),
         None,
         &holders(&[], &["a"], 0),
     );
-    assert_eq!(first, Handover::Allowed, "the first of its name");
+    assert_eq!(first, Handover::Allowed, "the first policy with this name");
 }
 
-/// The API server refuses this edit, unless an older version of the CRD is installed.
+/// The API server rejects this edit itself, unless an older version of the CRD is installed.
 #[test]
 fn an_edit_that_moves_the_keys_is_never_delivered() {
     let record = earlier("Correctness", "one");
@@ -79,10 +88,11 @@ fn an_edit_that_moves_the_keys_is_never_delivered() {
         Some(&record),
         &Holders::default(),
     );
-    let Handover::Forbidden(why) = edited else {
+
+    let Handover::Forbidden(reason) = edited else {
         panic!("{edited:?}");
     };
-    assert!(why.starts_with("spec.backend: must stay"), "{why}");
+    assert!(reason.starts_with("spec.backend: must stay"), "{reason}");
 }
 
 #[test]
@@ -91,21 +101,22 @@ fn an_unreadable_record_counts_as_another_server() {
         place: None,
         ..earlier("Correctness", "one")
     };
-    let place = place("Correctness", "one");
+    let location = place("Correctness", "one");
     let busy = holders(&["b"], &[], 60);
+
     assert_eq!(
-        decide("new", &place, Some(&record), &busy),
+        decide("new", &location, Some(&record), &busy),
         waits(&["b"], 0)
     );
     assert_eq!(
-        decide("old", &place, Some(&record), &busy),
+        decide("old", &location, Some(&record), &busy),
         Handover::Allowed
     );
 }
 
 #[test]
 fn without_a_record_the_reports_of_sidecars_decide() {
-    let place = place("Correctness", "one");
-    let decided = decide("new", &place, None, &holders(&["b"], &["a"], 0));
-    assert!(matches!(decided, Handover::Wait(wait) if wait.pods == ["b"]));
+    let location = place("Correctness", "one");
+    let decision = decide("new", &location, None, &holders(&["b"], &["a"], 0));
+    assert!(matches!(decision, Handover::Wait(wait) if wait.pods == ["b"]));
 }

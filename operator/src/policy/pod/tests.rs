@@ -19,28 +19,32 @@ fn pod(patch: Value) -> Pod {
 
 #[test]
 fn the_policies_annotation_tolerates_spaces_and_duplicates() {
-    let of = |names: &str| {
+    let parse = |names: &str| {
         let pod = pod(json!({"metadata": {"annotations": {"pawl.dev/policies": names}}}));
         policies(&pod)
             .into_iter()
             .map(str::to_owned)
             .collect::<Vec<_>>()
     };
-    assert_eq!(of("payments, orders"), ["orders", "payments"]);
-    assert_eq!(of(" a ,,a,"), ["a"]);
-    assert!(of("").is_empty());
+
+    assert_eq!(parse("payments, orders"), ["orders", "payments"]);
+    assert_eq!(parse(" a ,,a,"), ["a"]);
+    assert!(parse("").is_empty());
+
     let many: Vec<_> = (0..40).map(|n| format!("p{n}")).collect();
-    assert_eq!(of(&many.join(",")).len(), MAX_POLICIES_PER_POD);
+    assert_eq!(parse(&many.join(",")).len(), MAX_POLICIES_PER_POD);
 }
 
 #[test]
 fn the_state_follows_from_sidecar_address_and_phase() {
     let running = |address: &str| PodState::Running(address.parse().unwrap());
     assert_eq!(state(&pod(json!({}))), running("10.0.0.7:4601"));
-    let other = json!({"metadata": {"annotations": {"pawl.dev/admin-port": "9000"}}});
-    assert_eq!(state(&pod(other)), running("10.0.0.7:9000"));
-    let six = json!({"status": {"podIP": "fd00::7"}});
-    assert_eq!(state(&pod(six)), running("[fd00::7]:4601"));
+
+    let custom_port = json!({"metadata": {"annotations": {"pawl.dev/admin-port": "9000"}}});
+    assert_eq!(state(&pod(custom_port)), running("10.0.0.7:9000"));
+    let ipv6 = json!({"status": {"podIP": "fd00::7"}});
+    assert_eq!(state(&pod(ipv6)), running("[fd00::7]:4601"));
+
     for (patch, expected) in [
         (json!({"status": {"podIP": null}}), PodState::Starting),
         (json!({"status": null}), PodState::Starting),
@@ -65,17 +69,19 @@ fn the_state_follows_from_sidecar_address_and_phase() {
 
 #[test]
 fn trimming_keeps_the_fields_that_are_read() {
-    let whole = pod(json!({"metadata": {
+    let original = pod(json!({"metadata": {
         "annotations": {"pawl.dev/admin-port": "9000", "pawl.dev/policy-sum": "s", "other": "x"}
     }}));
-    let mut trimmed = whole.clone();
+    let mut trimmed = original.clone();
     trim(&mut trimmed);
-    assert_eq!(state(&trimmed), state(&whole));
-    assert_eq!(policies(&trimmed), policies(&whole));
+
+    assert_eq!(state(&trimmed), state(&original));
+    assert_eq!(policies(&trimmed), policies(&original));
     assert_eq!(annotation(&trimmed, "pawl.dev/policy-sum"), Some("s"));
+
     let text = serde_json::to_string(&trimmed).unwrap();
-    for gone in ["other", "migrate", "kubectl", "hello", "\"x\"", "\"y\""] {
-        assert!(!text.contains(gone), "{gone} in {text}");
+    for removed in ["other", "migrate", "kubectl", "hello", "\"x\"", "\"y\""] {
+        assert!(!text.contains(removed), "{removed} in {text}");
     }
 }
 
@@ -97,13 +103,14 @@ fn containers_of_a_pod_that_was_deleted_by_force_have_their_grace_period() {
 
 #[test]
 fn a_sidecar_may_hold_leases_until_its_containers_have_ended() {
-    let placed = json!({"status": {"podIP": null}, "spec": {"nodeName": "node"}});
-    let ending = json!({"metadata": {"deletionTimestamp": "2026-01-01T00:00:00Z"}});
-    for patch in [json!({}), placed, ending] {
+    let scheduled = json!({"status": {"podIP": null}, "spec": {"nodeName": "node"}});
+    let terminating = json!({"metadata": {"deletionTimestamp": "2026-01-01T00:00:00Z"}});
+    for patch in [json!({}), scheduled, terminating] {
         let mut pod = pod(patch);
         trim(&mut pod);
         assert!(may_lock(&pod), "{pod:?}");
     }
+
     for patch in [
         json!({"status": {"podIP": null}}),
         json!({"status": {"phase": "Succeeded"}}),
@@ -117,11 +124,12 @@ fn a_sidecar_may_hold_leases_until_its_containers_have_ended() {
 
 #[test]
 fn a_restart_is_dated_by_the_oldest_process_that_may_use_the_sidecar() {
-    let ran = |name: &str, since: &str, before: Option<&str>| {
-        let ended = before.map(|at| json!({"terminated": {"exitCode": 137, "finishedAt": at}}));
+    let running = |name: &str, since: &str, previous_exit: Option<&str>| {
+        let last_state =
+            previous_exit.map(|at| json!({"terminated": {"exitCode": 137, "finishedAt": at}}));
         json!({
             "name": name, "image": "i", "imageID": "", "ready": true, "restartCount": 1,
-            "state": {"running": {"startedAt": since}}, "lastState": ended.unwrap_or_default(),
+            "state": {"running": {"startedAt": since}}, "lastState": last_state.unwrap_or_default(),
         })
     };
     let crashed = |name: &str, at: &str| {
@@ -131,14 +139,22 @@ fn a_restart_is_dated_by_the_oldest_process_that_may_use_the_sidecar() {
             "lastState": {"terminated": {"exitCode": 1, "finishedAt": at}},
         })
     };
+
     let [early, late, later] = [1, 2, 3].map(|hour| format!("2026-01-01T0{hour}:00:00Z"));
-    let ours = ran("pawl-sidecar", &early, None);
-    let mesh = ran("istio-proxy", &early, Some(&early));
+    let sidecar = running("pawl-sidecar", &early, None);
+    let mesh = running("istio-proxy", &early, Some(&early));
+
     for (containers, expected) in [
-        (json!([ran("app", &early, None)]), None),
-        (json!([ran("app", &late, Some(&early)), mesh]), Some(&late)),
+        (json!([running("app", &early, None)]), None),
         (
-            json!([ran("app", &late, Some(&early)), ran("logs", &early, None)]),
+            json!([running("app", &late, Some(&early)), mesh]),
+            Some(&late),
+        ),
+        (
+            json!([
+                running("app", &late, Some(&early)),
+                running("logs", &early, None)
+            ]),
             Some(&early),
         ),
         (
@@ -146,15 +162,16 @@ fn a_restart_is_dated_by_the_oldest_process_that_may_use_the_sidecar() {
             Some(&later),
         ),
         (
-            json!([crashed("app", &later), ran("logs", &late, None)]),
+            json!([crashed("app", &later), running("logs", &late, None)]),
             Some(&late),
         ),
     ] {
         let status = json!({"status": {
-            "initContainerStatuses": [ours], "containerStatuses": containers,
+            "initContainerStatuses": [sidecar], "containerStatuses": containers,
         }});
         let mut pod = pod(status);
         assert_eq!(restarted(&pod).as_ref(), expected, "{containers}");
+
         trim(&mut pod);
         assert_eq!(restarted(&pod).as_ref(), expected, "trimmed: {containers}");
     }

@@ -10,10 +10,10 @@ fn observed(uid: &str, spec: &Value) -> ObservedPolicy {
     .unwrap()
 }
 
-fn of(uid: &str, spec: &Value, before: Option<&Record>) -> Option<Record> {
+fn of(uid: &str, spec: &Value, previous: Option<&Record>) -> Option<Record> {
     let observed = observed(uid, spec);
     let policy = pawl_crds::validate(&observed.document()).unwrap();
-    Record::of(&observed, &policy, before)
+    Record::of(&observed, &policy, previous)
 }
 
 fn etcd(max_ttl: &str) -> Value {
@@ -27,6 +27,7 @@ fn etcd(max_ttl: &str) -> Value {
 fn a_record_round_trips() {
     let record = of("u-1", &etcd("90s"), None).unwrap();
     let map = record.config_map("shop", "payments");
+
     assert_eq!(
         map.metadata.name.as_deref(),
         Some("pawl-policy-payments.place")
@@ -38,10 +39,12 @@ fn a_record_round_trips() {
     assert_eq!(policy_of(&map), Some("payments"));
     assert_eq!(render::policy_of(&map), None);
     assert_eq!(Record::read(&map), Some(record.clone()));
-    // A format that only a newer operator can read.
+
+    // A newer operator may write a location in a format that this one cannot read.
     let mut newer = map;
     let data = newer.data.as_mut().unwrap();
     data.insert("place".to_owned(), json!({"quorum": 3}).to_string());
+
     let expected = Record {
         place: None,
         ..record
@@ -52,16 +55,19 @@ fn a_record_round_trips() {
 #[test]
 fn the_longest_ttl_is_kept_until_the_policy_is_recreated() {
     let first = of("u-1", &etcd("90s"), None).unwrap();
+
     let edited = of("u-1", &etcd("5s"), Some(&first)).unwrap();
     assert_eq!(edited.max_ttl, ApiDuration::from_secs(90));
-    let anew = of("u-2", &etcd("5s"), Some(&first)).unwrap();
-    assert_eq!(anew.max_ttl, ApiDuration::from_secs(5));
+
+    let recreated = of("u-2", &etcd("5s"), Some(&first)).unwrap();
+    assert_eq!(recreated.max_ttl, ApiDuration::from_secs(5));
 }
 
 #[test]
 fn a_policy_for_efficiency_has_no_record_beside_its_config_map() {
     let spec = json!({"backend": {"redis": {"url": "redis://a:6379"}}});
     assert_eq!(of("u-1", &spec, None), None);
+
     let map = render::config_map(&observed("u-1", &spec));
     let record = Record::of_rendered(&map).unwrap();
     assert_eq!(record.uid, "u-1");

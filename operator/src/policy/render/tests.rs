@@ -18,14 +18,18 @@ fn policy(generation: i64) -> ObservedPolicy {
 fn a_sidecar_can_read_the_config_map() {
     let map = config_map(&policy(4));
     assert_eq!(map.metadata.name.as_deref(), Some("pawl-policy-payments"));
+
     let data = map.data.as_ref().unwrap();
-    let known = pawl_crds::parse(&data["payments.yaml"]).unwrap();
-    assert_eq!(known.metadata.generation, Some(4));
-    assert_eq!(known.metadata.namespace.as_deref(), Some("shop"));
-    assert_eq!(known.spec.lease.ttl.to_string(), "10s");
+    let parsed = pawl_crds::parse(&data["payments.yaml"]).unwrap();
+    assert_eq!(parsed.metadata.generation, Some(4));
+    assert_eq!(parsed.metadata.namespace.as_deref(), Some("shop"));
+    assert_eq!(parsed.spec.lease.ttl.to_string(), "10s");
+
     let text = &data["payments.yaml"];
-    // These fields change without the spec. If they were rendered, each change would reach every pod.
+    // These fields change even when the spec does not. If they were rendered, every such change
+    // would be propagated to every pod.
     assert!(!text.contains("81723") && !text.contains("status") && !text.contains("note"));
+
     assert_eq!(generation(&map), Some(4));
     assert_eq!(policy_of(&map), Some("payments"));
 }
@@ -40,32 +44,40 @@ fn the_policy_owns_its_config_map_without_blocking_deletion() {
 
 #[test]
 fn a_config_map_that_differs_is_not_current() {
-    let wanted = config_map(&policy(4));
-    assert!(is_current(&wanted, &wanted));
-    let mut there = wanted.clone();
-    there.metadata.resource_version = Some("9".to_owned());
-    there
+    let desired = config_map(&policy(4));
+    assert!(is_current(&desired, &desired));
+
+    let mut extra_label = desired.clone();
+    extra_label.metadata.resource_version = Some("9".to_owned());
+    extra_label
         .metadata
         .labels
         .as_mut()
         .unwrap()
         .insert("team".into(), "a".into());
-    assert!(is_current(&there, &wanted), "labels of others are ignored");
-    assert!(!is_current(&config_map(&policy(3)), &wanted));
-    let mut edited = wanted.clone();
+    assert!(
+        is_current(&extra_label, &desired),
+        "additional labels are ignored"
+    );
+
+    assert!(!is_current(&config_map(&policy(3)), &desired));
+
+    let mut edited = desired.clone();
     edited
         .data
         .as_mut()
         .unwrap()
         .insert("more.yaml".into(), String::new());
-    assert!(!is_current(&edited, &wanted));
-    let mut disowned = wanted.clone();
-    disowned.metadata.owner_references = None;
-    assert!(!is_current(&disowned, &wanted));
-    let mut unlabelled = wanted.clone();
-    unlabelled.metadata.labels = None;
-    assert!(!is_current(&unlabelled, &wanted));
-    assert_eq!(policy_of(&unlabelled), None);
+    assert!(!is_current(&edited, &desired));
+
+    let mut ownerless = desired.clone();
+    ownerless.metadata.owner_references = None;
+    assert!(!is_current(&ownerless, &desired));
+
+    let mut unlabeled = desired.clone();
+    unlabeled.metadata.labels = None;
+    assert!(!is_current(&unlabeled, &desired));
+    assert_eq!(policy_of(&unlabeled), None);
 }
 
 #[test]
@@ -77,7 +89,8 @@ fn a_config_map_of_another_name_is_not_the_operators() {
 
 #[test]
 fn the_sum_changes_with_every_change() {
-    let (one, two) = (config_map(&policy(1)), config_map(&policy(2)));
+    let one = config_map(&policy(1));
+    let two = config_map(&policy(2));
     let sums = [
         sum([("a", Some(&one))]),
         sum([("a", Some(&two))]),
@@ -87,9 +100,10 @@ fn the_sum_changes_with_every_change() {
         sum([("a", Some(&one)), ("b", None)]),
         sum([("a", None), ("b", Some(&one))]),
     ];
-    for (n, first) in sums.iter().enumerate() {
-        assert_eq!(first.len(), 16);
-        assert!(!sums[..n].contains(first), "{n}");
+
+    for (index, value) in sums.iter().enumerate() {
+        assert_eq!(value.len(), 16);
+        assert!(!sums[..index].contains(value), "{index}");
     }
     assert_eq!(sums[0], sum([("a", Some(&one))]));
 }

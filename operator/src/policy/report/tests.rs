@@ -24,6 +24,7 @@ fn status(patch: Value) -> Vec<u8> {
 #[test]
 fn the_status_of_a_sidecar_is_parsed() {
     let report = parse(&status(json!({})), "shop", "app-1").unwrap();
+
     let report = &report.policies["payments"];
     assert_eq!(
         (report.read, report.served, report.state),
@@ -40,27 +41,27 @@ fn reports_of_other_pods_and_namespaces_are_ignored() {
         parse(&status(json!({})), "shop", "app-2"),
         Err(ReportError::Foreign)
     ));
-    let elsewhere = parse(&status(json!({})), "bank", "app-1").unwrap();
-    assert!(elsewhere.policies.is_empty());
+
+    let other_namespace = parse(&status(json!({})), "bank", "app-1").unwrap();
+    assert!(other_namespace.policies.is_empty());
 }
 
 #[test]
 fn unknown_states_and_fields_are_tolerated() {
-    let row = json!([{"name": "p", "namespace": "shop", "state": "Dreaming", "depth": 3}]);
-    let report = parse(&status(json!({"policies": row})), "shop", "app-1").unwrap();
+    let policies = json!([{"name": "p", "namespace": "shop", "state": "Dreaming", "depth": 3}]);
+    let report = parse(&status(json!({"policies": policies})), "shop", "app-1").unwrap();
+
     let report = &report.policies["p"];
     assert_eq!(report.state, ServingState::Other);
     assert_eq!((report.read, report.accepted.is_true), (None, None));
-    for answer in ["", "null", "[]", "{}", "{\"identity\":\"app-1\"}"] {
-        assert!(
-            parse(answer.as_bytes(), "shop", "app-1").is_err(),
-            "{answer}"
-        );
+
+    for body in ["", "null", "[]", "{}", "{\"identity\":\"app-1\"}"] {
+        assert!(parse(body.as_bytes(), "shop", "app-1").is_err(), "{body}");
     }
 }
 
 proptest! {
-    /// Whatever a pod answers, the API server accepts the condition that results.
+    /// Whatever a pod responds with, the API server accepts the resulting condition.
     #[test]
     fn words_and_messages_fit_a_condition(reason in ".{0,100}", message in ".{0,400}") {
         let condition = Condition {
@@ -69,11 +70,13 @@ proptest! {
             reason,
             message,
         };
-        let verdict = Verdict::of(&condition);
-        prop_assert!(!verdict.reason.is_empty() && verdict.reason.len() <= 64);
-        prop_assert!(verdict.reason.bytes().all(|byte| byte.is_ascii_alphanumeric()));
-        prop_assert!(verdict.reason.as_bytes()[0].is_ascii_alphabetic());
-        prop_assert!(verdict.message.chars().count() <= 256);
-        prop_assert!(!verdict.message.contains(char::is_control));
+
+        let state = Verdict::of(&condition);
+
+        prop_assert!(!state.reason.is_empty() && state.reason.len() <= 64);
+        prop_assert!(state.reason.bytes().all(|byte| byte.is_ascii_alphanumeric()));
+        prop_assert!(state.reason.as_bytes()[0].is_ascii_alphabetic());
+        prop_assert!(state.message.chars().count() <= 256);
+        prop_assert!(!state.message.contains(char::is_control));
     }
 }

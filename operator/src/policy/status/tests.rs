@@ -49,10 +49,11 @@ fn status(delivery: &Delivery, pods: &[BoundPod]) -> LockPolicyStatus {
     build(&policy(), REDIS, delivery, pods, now())
 }
 
-/// Status and reason of each condition, in order.
+/// Returns the status and reason of each condition, in the order `Accepted`, `BackendReady`,
+/// `Propagated`, `Ready`.
 fn outline(status: &LockPolicyStatus) -> Vec<(String, String)> {
-    let outline = |condition: &Condition| (condition.status.clone(), condition.reason.clone());
-    status.conditions.iter().map(outline).collect()
+    let summarize = |condition: &Condition| (condition.status.clone(), condition.reason.clone());
+    status.conditions.iter().map(summarize).collect()
 }
 
 fn pairs(pairs: [(&str, &str); 4]) -> Vec<(String, String)> {
@@ -63,6 +64,7 @@ fn pairs(pairs: [(&str, &str); 4]) -> Vec<(String, String)> {
 #[test]
 fn a_healthy_policy_is_ready() {
     let status = status(&Delivery::Rendered, &[pod("a", Some(report()))]);
+
     let expected = [
         ("True", "Valid"),
         ("True", "Connected"),
@@ -83,7 +85,8 @@ fn a_healthy_policy_is_ready() {
 #[test]
 #[expect(clippy::too_many_lines, reason = "a table")]
 fn each_fault_has_its_condition_and_reason() {
-    let with = |change: fn(&mut PolicyReport)| {
+    // Returns two healthy pods, with `change` applied to the report of the first.
+    let pods_with = |change: fn(&mut PolicyReport)| {
         let mut report = report();
         change(&mut report);
         vec![pod("a", Some(report)), pod("b", Some(self::report()))]
@@ -91,10 +94,11 @@ fn each_fault_has_its_condition_and_reason() {
     let foreign = Delivery::Foreign {
         config_map: "pawl-policy-payments".to_owned(),
     };
-    let missing = BoundPod {
+    let without_sidecar = BoundPod {
         state: PodState::NoSidecar,
         ..pod("a", None)
     };
+
     let cases = [
         (
             "no pod",
@@ -108,7 +112,7 @@ fn each_fault_has_its_condition_and_reason() {
             ],
         ),
         (
-            "no answer yet",
+            "no report yet",
             Delivery::Rendered,
             vec![pod("a", None)],
             [
@@ -119,9 +123,9 @@ fn each_fault_has_its_condition_and_reason() {
             ],
         ),
         (
-            "one not looked yet",
+            "one sidecar has not checked the backend yet",
             Delivery::Rendered,
-            with(|report| report.backend = verdict(None, "Unknown")),
+            pods_with(|report| report.backend = verdict(None, "Unknown")),
             [
                 ("True", "Valid"),
                 ("Unknown", "Unknown"),
@@ -132,7 +136,7 @@ fn each_fault_has_its_condition_and_reason() {
         (
             "a pod without a sidecar",
             Delivery::Rendered,
-            vec![missing, pod("b", Some(report()))],
+            vec![without_sidecar, pod("b", Some(report()))],
             [
                 ("True", "Valid"),
                 ("True", "Connected"),
@@ -141,9 +145,9 @@ fn each_fault_has_its_condition_and_reason() {
             ],
         ),
         (
-            "the backend is down for one",
+            "the backend is unreachable for one sidecar",
             Delivery::Rendered,
-            with(|report| report.backend = verdict(Some(false), "Unreachable")),
+            pods_with(|report| report.backend = verdict(Some(false), "Unreachable")),
             [
                 ("True", "Valid"),
                 ("False", "Unreachable"),
@@ -152,9 +156,12 @@ fn each_fault_has_its_condition_and_reason() {
             ],
         ),
         (
-            "one is behind",
+            "one sidecar is behind",
             Delivery::Rendered,
-            with(|report| (report.read, report.served) = (Some(3), Some(3))),
+            pods_with(|report| {
+                report.read = Some(3);
+                report.served = Some(3);
+            }),
             [
                 ("True", "Valid"),
                 ("True", "Connected"),
@@ -163,9 +170,9 @@ fn each_fault_has_its_condition_and_reason() {
             ],
         ),
         (
-            "one keeps the last good policy",
+            "one sidecar keeps the last valid version",
             Delivery::Rendered,
-            with(|report| {
+            pods_with(|report| {
                 report.served = Some(3);
                 report.accepted = verdict(Some(false), "Invalid");
             }),
@@ -177,9 +184,9 @@ fn each_fault_has_its_condition_and_reason() {
             ],
         ),
         (
-            "a change of backend waits",
+            "one sidecar is switching backends",
             Delivery::Rendered,
-            with(|report| report.state = ServingState::Switching),
+            pods_with(|report| report.state = ServingState::Switching),
             [
                 ("True", "Valid"),
                 ("True", "Connected"),
@@ -188,9 +195,9 @@ fn each_fault_has_its_condition_and_reason() {
             ],
         ),
         (
-            "no such backend in this version",
+            "one sidecar lacks a Secret",
             Delivery::Rendered,
-            with(|report| {
+            pods_with(|report| {
                 report.state = ServingState::Refused;
                 report.accepted = verdict(Some(false), "SecretMissing");
                 report.backend = verdict(None, "Unknown");
@@ -203,9 +210,12 @@ fn each_fault_has_its_condition_and_reason() {
             ],
         ),
         (
-            "the ConfigMap is another's",
+            "the operator did not create the ConfigMap",
             foreign,
-            with(|report| (report.read, report.served) = (Some(3), Some(3))),
+            pods_with(|report| {
+                report.read = Some(3);
+                report.served = Some(3);
+            }),
             [
                 ("False", "Conflict"),
                 ("True", "Connected"),
@@ -214,6 +224,7 @@ fn each_fault_has_its_condition_and_reason() {
             ],
         ),
     ];
+
     for (name, delivery, pods, expected) in cases {
         assert_eq!(
             outline(&status(&delivery, &pods)),
@@ -227,11 +238,14 @@ fn each_fault_has_its_condition_and_reason() {
 fn an_invalid_policy_shows_why_and_keeps_its_backend() {
     let mut policy = policy();
     policy.status = json!({"backend": "redis"});
-    let withheld = Delivery::Withheld("spec.lease.ttl: must be at least 100ms".to_owned());
+    let invalid = Delivery::Withheld("spec.lease.ttl: must be at least 100ms".to_owned());
     let mut old = report();
-    (old.read, old.served) = (Some(3), Some(3));
+    old.read = Some(3);
+    old.served = Some(3);
     let pods = [pod("a", Some(old))];
-    let status = build(&policy, None, &withheld, &pods, now());
+
+    let status = build(&policy, None, &invalid, &pods, now());
+
     assert_eq!(status.backend.as_deref(), Some("redis"));
     assert_eq!(
         status.conditions[0].message,
@@ -253,18 +267,20 @@ fn the_most_frequent_reason_is_shown_with_pod_names() {
         .map(|n| pod(&format!("p{n}"), failing("AuthFailed")))
         .collect();
     pods.push(pod("q", failing("Unreachable")));
+
     let condition = &status(&Delivery::Rendered, &pods).conditions[1];
     assert_eq!(condition.reason, "AuthFailed");
     assert_eq!(
         condition.message,
         "p0, p1, p2 and 2 more: it says AuthFailed"
     );
-    let even = [
+
+    let tied = [
         pod("a", failing("Unreachable")),
         pod("b", failing("AuthFailed")),
     ];
     assert_eq!(
-        status(&Delivery::Rendered, &even).conditions[1].reason,
+        status(&Delivery::Rendered, &tied).conditions[1].reason,
         "AuthFailed"
     );
 }
@@ -273,7 +289,9 @@ fn the_most_frequent_reason_is_shown_with_pod_names() {
 fn a_removed_policy_with_leases_does_not_count_as_served() {
     let mut removed = report();
     removed.state = ServingState::Removed;
+
     let status = status(&Delivery::Rendered, &[pod("a", Some(removed))]);
+
     assert_eq!(status.conditions[1].reason, "Unknown");
     assert_eq!(status.conditions[2].reason, "Pending");
     assert_eq!(status.pods.unwrap().ready, 0);
@@ -282,26 +300,34 @@ fn a_removed_policy_with_leases_does_not_count_as_served() {
 #[test]
 fn only_a_transition_changes_the_transition_time() {
     let mut policy = policy();
-    let (clock, hand) = pawl_kit::clock::Clock::manual();
+    let (clock, clock_handle) = pawl_kit::clock::Clock::manual();
     let pods = [pod("a", Some(report()))];
     let first = build(&policy, REDIS, &Delivery::Rendered, &pods, clock.wall());
+
     policy.status = serde_json::to_value(&first).unwrap();
-    hand.advance(std::time::Duration::from_secs(60));
+    clock_handle.advance(std::time::Duration::from_secs(60));
     let again = build(&policy, REDIS, &Delivery::Rendered, &pods, clock.wall());
     assert_eq!(first, again);
+
     let mut down = report();
     down.backend = verdict(Some(false), "Unreachable");
     let pods = [pod("a", Some(down))];
     let after = build(&policy, REDIS, &Delivery::Rendered, &pods, clock.wall());
+
     let times = |status: &LockPolicyStatus| {
-        let times = status.conditions.iter();
-        times
+        status
+            .conditions
+            .iter()
             .map(|condition| condition.last_transition_time.clone())
             .collect::<Vec<_>>()
     };
-    let (before, after_times) = (times(&first), times(&after));
-    assert_eq!((&before[0], &before[2]), (&after_times[0], &after_times[2]));
-    assert!(before[1].0 < after_times[1].0 && before[3].0 < after_times[3].0);
+    let before_times = times(&first);
+    let after_times = times(&after);
+    assert_eq!(
+        (&before_times[0], &before_times[2]),
+        (&after_times[0], &after_times[2])
+    );
+    assert!(before_times[1].0 < after_times[1].0 && before_times[3].0 < after_times[3].0);
     assert!(!is_same(&first, &after));
 }
 
@@ -311,7 +337,9 @@ fn a_change_of_messages_alone_is_not_written() {
     one.backend = verdict(Some(false), "Unreachable");
     let mut two = one.clone();
     two.backend.message = "refused by port 40213".to_owned();
-    let (one, two) = ([pod("a", Some(one))], [pod("a", Some(two))]);
+    let one = [pod("a", Some(one))];
+    let two = [pod("a", Some(two))];
+
     assert!(is_same(
         &status(&Delivery::Rendered, &one),
         &status(&Delivery::Rendered, &two)
@@ -328,8 +356,11 @@ fn held_back_names_the_pods_and_is_written_when_they_change() {
         };
         status(&Delivery::HeldBack(wait), &[pod("a", Some(report()))])
     };
-    let (two, one, none) = (held_back(&["a", "b"]), held_back(&["b"]), held_back(&[]));
-    let condition = &two.conditions[2];
+    let two_pods = held_back(&["a", "b"]);
+    let one_pod = held_back(&["b"]);
+    let no_pods = held_back(&[]);
+
+    let condition = &two_pods.conditions[2];
     assert_eq!(
         (&*condition.status, &*condition.reason),
         ("False", "HeldBack")
@@ -338,9 +369,11 @@ fn held_back_names_the_pods_and_is_written_when_they_change() {
         condition.message.contains("do not answer: a, b."),
         "{condition:?}"
     );
-    assert!(!is_same(&two, &one));
-    assert!(is_same(&one, &held_back(&["b"])));
-    let message = &none.conditions[2].message;
+
+    assert!(!is_same(&two_pods, &one_pod));
+    assert!(is_same(&one_pod, &held_back(&["b"])));
+
+    let message = &no_pods.conditions[2].message;
     assert!(message.contains("delivered 1m after the last"), "{message}");
 }
 
@@ -349,6 +382,7 @@ fn a_change_of_backend_for_efficiency_warns_of_two_holders() {
     let mut switching = report();
     switching.state = ServingState::Switching;
     let pods = [pod("a", Some(switching))];
+
     for (purpose, has_warning) in [("Efficiency", true), ("Correctness", false)] {
         let mut policy = policy();
         policy.spec = json!({"purpose": purpose});

@@ -18,7 +18,7 @@ fn map(generation: i64) -> Arc<ConfigMap> {
 }
 
 fn report(read: i64, served: i64, state: ServingState) -> Report {
-    let verdict = Verdict {
+    let condition = Verdict {
         is_true: Some(true),
         reason: "Valid".to_owned(),
         message: String::new(),
@@ -27,8 +27,8 @@ fn report(read: i64, served: i64, state: ServingState) -> Report {
         read: Some(read),
         served: Some(served),
         state,
-        accepted: verdict.clone(),
-        backend: verdict,
+        accepted: condition.clone(),
+        backend: condition,
     };
     Report {
         policies: BTreeMap::from([("p".to_owned(), report)]),
@@ -41,9 +41,10 @@ fn a_pod_is_behind_when_it_has_not_read_what_is_rendered() {
     for (rendered, report, expected) in [
         (Some(map(4)), Some(report(4, 4, serving)), SyncState::InSync),
         (Some(map(4)), Some(report(3, 3, serving)), SyncState::Behind),
-        // It has read the version but keeps the last good one, so a touch would not help.
+        // The sidecar has read this version but still serves the last valid one, so a touch would
+        // not help.
         (Some(map(4)), Some(report(4, 3, serving)), SyncState::InSync),
-        // Deleted and recreated.
+        // The policy was deleted and recreated.
         (Some(map(1)), Some(report(9, 9, serving)), SyncState::Behind),
         (
             Some(map(1)),
@@ -70,14 +71,16 @@ fn a_pod_is_behind_when_it_has_not_read_what_is_rendered() {
 fn a_pod_is_touched_four_times_at_most() {
     let mut pod = Pod::default();
     let mut touches = Vec::new();
+
     for millis in (0..120_000).step_by(250) {
         let out_of_sync = Duration::from_millis(millis);
         if let Some(value) = next_touch(&pod, SyncState::Behind, out_of_sync, "abc") {
-            let written = BTreeMap::from([(annotations::POLICY_SUM.to_owned(), value.clone())]);
-            pod.metadata.annotations = Some(written);
+            let updated = BTreeMap::from([(annotations::POLICY_SUM.to_owned(), value.clone())]);
+            pod.metadata.annotations = Some(updated);
             touches.push((millis, value));
         }
     }
+
     let expected = [
         (0, "abc"),
         (2_000, "abc.1"),
@@ -86,7 +89,8 @@ fn a_pod_is_touched_four_times_at_most() {
     ];
     let expected = expected.map(|(millis, value)| (millis, value.to_owned()));
     assert_eq!(touches, expected);
-    // A newer version is touched for again.
+
+    // A newer version causes another touch.
     let newer = next_touch(&pod, SyncState::Behind, Duration::ZERO, "def");
     assert_eq!(newer.as_deref(), Some("def"));
 }
@@ -103,6 +107,7 @@ fn a_pod_that_is_in_sync_or_starting_is_not_touched() {
         next_touch(&pod, SyncState::Unresponsive, second, "abc"),
         None
     );
-    let silent = next_touch(&pod, SyncState::Unresponsive, 6 * second, "abc");
-    assert_eq!(silent.as_deref(), Some("abc"));
+
+    let unresponsive = next_touch(&pod, SyncState::Unresponsive, 6 * second, "abc");
+    assert_eq!(unresponsive.as_deref(), Some("abc"));
 }

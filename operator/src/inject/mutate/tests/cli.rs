@@ -1,4 +1,4 @@
-//! Pods with the annotation `pawl.dev/cli`.
+//! Tests pods that request the `pawl` binary with the annotation `pawl.dev/cli`.
 
 use serde_json::{Value, json};
 
@@ -18,7 +18,7 @@ fn mounting(mount: Value) -> Value {
     pod
 }
 
-/// The name of each container, once for each mount of the program.
+/// Returns the names of the containers that mount the binary, once for each such mount.
 fn receivers(pod: &Value) -> Vec<&str> {
     let containers = Pod::try_new(pod).unwrap().containers();
     containers
@@ -39,7 +39,7 @@ fn only_containers_behind_the_sidecar_mount_the_program() {
     apply(&mut pod);
     assert_eq!(receivers(&pod), ["migrate", "app"]);
 
-    // Other webhooks add containers. Those without the program may mount anything.
+    // Other webhooks add containers. Those that do not get the binary may use any mount path.
     let tools = json!([{"name": "tools", "mountPath": "/usr/local/bin"}]);
     let own = |name: &str| json!({"name": name, "volumeMounts": tools});
     insert(&mut pod, "initContainers", 1, json!({"name": "second"}));
@@ -56,6 +56,7 @@ fn an_annotation_that_comes_after_the_sidecar_mounts_nothing() {
     pod["metadata"]["annotations"]["pawl.dev/cli"] = "false".into();
     apply(&mut pod);
     assert!(!pod["spec"].to_string().contains("pawl-cli"), "{pod}");
+
     pod["metadata"]["annotations"]["pawl.dev/cli"] = "true".into();
     apply(&mut pod);
     assert!(receivers(&pod).is_empty());
@@ -65,8 +66,10 @@ fn an_annotation_that_comes_after_the_sidecar_mounts_nothing() {
 fn a_container_with_the_mount_cannot_move_before_the_sidecar() {
     let mut pod = with_cli();
     apply(&mut pod);
+
     let init = pod["spec"]["initContainers"].as_array_mut().unwrap();
     init.swap(0, 1);
+
     assert_eq!(
         refused(&pod),
         "spec.initContainers[0].volumeMounts: mounts /usr/local/bin/pawl before the sidecar has written it; \
@@ -89,9 +92,12 @@ fn a_mount_at_above_or_below_the_program_is_refused() {
              pawl.dev/cli and copy the program into your image"
         );
         assert_eq!(refused(&pod), expected);
+
         pod["metadata"]["annotations"]["pawl.dev/cli"] = "false".into();
         apply(&mut pod);
     }
+
+    // A path that only shares a string prefix does not overlap.
     let mut pod = data("/usr/local/bin/pawl2");
     apply(&mut pod);
     assert_eq!(receivers(&pod), ["migrate", "app"]);

@@ -1,4 +1,4 @@
-//! Golden files of pods after the review. `make bless` regenerates them.
+//! Compares injected pods with golden files, which `make bless` regenerates.
 
 use std::path::PathBuf;
 
@@ -12,6 +12,7 @@ fn check(name: &str, pod: &Value) {
     let mutation = mutate(&config(), NAMESPACE, pod).unwrap();
     assert_eq!(mutation.warnings, Vec::<String>::new());
     json_patch::patch(&mut after, &mutation.patch).unwrap();
+
     let made = serde_yaml::to_string(&after).unwrap();
     let path = PathBuf::from(env!("CARGO_MANIFEST_DIR"))
         .join("src/inject/golden")
@@ -53,5 +54,6 @@ fn golden_full() {
         "volumes": [{"name": "data", "emptyDir": {}}],
         "aFieldOfTomorrow": {"is": ["kept", 1.50]},
     });
+
     check("full.yaml", &pod);
 }

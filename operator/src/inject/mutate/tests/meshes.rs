@@ -1,18 +1,19 @@
-//! Pods after the webhook of a service mesh has changed them as its current release does, and Pawl's webhook was called
-//! again.
+//! Tests pods that belong to a service mesh. The tests change each pod as the current release of
+//! the mesh's webhook does, and then call Pawl's webhook again.
 
 use serde_json::{Value, json};
 
 use super::mutate;
 use crate::inject::fixtures::{NAMESPACE, config, minimal};
 
+/// Reviews the pod, applies the patch to it, and returns the warnings.
 fn reviewed(pod: &mut Value) -> Vec<String> {
     let mutation = mutate(&config(), NAMESPACE, pod).unwrap();
     json_patch::patch(pod, &mutation.patch).unwrap();
     mutation.warnings
 }
 
-/// A pod with an init container of its own, after the first review.
+/// Returns a pod that has an init container of its own and has been reviewed once.
 fn injected(annotations: &Value) -> Value {
     let mut pod = minimal();
     json_patch::merge(&mut pod["metadata"]["annotations"], annotations);
@@ -44,6 +45,7 @@ fn istio_and_linkerd_find_the_admin_port_excluded() {
         "pawl.dev/admin-port": "5601",
         "traffic.sidecar.istio.io/excludeInboundPorts": "9000",
     }));
+
     let annotations = &pod["metadata"]["annotations"];
     assert_eq!(
         annotations["traffic.sidecar.istio.io/excludeInboundPorts"],
@@ -63,7 +65,9 @@ fn backends_bypass_the_mesh_on_request() {
     let annotations = &mut pod["metadata"]["annotations"];
     annotations["pawl.dev/policies"] = "tree,leases".into();
     annotations["pawl.dev/bypass-mesh"] = "true".into();
+
     let warnings = reviewed(&mut pod);
+
     let annotations = &pod["metadata"]["annotations"];
     assert_eq!(
         annotations["traffic.sidecar.istio.io/excludeOutboundPorts"],
@@ -89,6 +93,7 @@ fn a_native_proxy_starts_before_the_sidecar_and_ends_after_it() {
         0,
         json!({"name": "istio-validation"}),
     );
+
     let before = pod.clone();
     assert_eq!(reviewed(&mut pod), Vec::<String>::new());
     assert_eq!(pod, before, "the mesh's containers are unchanged");
@@ -97,7 +102,7 @@ fn a_native_proxy_starts_before_the_sidecar_and_ends_after_it() {
         ["istio-validation", "istio-proxy", "pawl-sidecar", "migrate"]
     );
 
-    // A mesh that was injected first, for example by hand.
+    // The order is the same if the mesh was injected first, for example by hand.
     let mut pod = minimal();
     pod["spec"]["initContainers"] =
         json!([{"name": "istio-validation"}, native("istio-proxy"), {"name": "migrate"}]);
@@ -108,7 +113,7 @@ fn a_native_proxy_starts_before_the_sidecar_and_ends_after_it() {
     );
 }
 
-/// Istio and Linkerd place their native proxy first; other injectors may append it.
+/// Istio and Linkerd put their native proxy first, but other injectors may append it.
 #[test]
 fn the_sidecar_moves_behind_a_later_proxy_unless_init_containers_need_the_lock_api() {
     let mut pod = minimal();
@@ -120,12 +125,14 @@ fn the_sidecar_moves_behind_a_later_proxy_unless_init_containers_need_the_lock_a
         json!({"name": "linkerd-init"}),
     );
     insert(&mut pod, "initContainers", 2, native("linkerd-proxy"));
+
     assert_eq!(reviewed(&mut pod), Vec::<String>::new());
     assert_eq!(
         init(&pod),
         ["linkerd-init", "linkerd-proxy", "pawl-sidecar"]
     );
 
+    // `migrate` may take locks, so the sidecar has to stay before it.
     let mut pod = injected(&json!({}));
     insert(&mut pod, "initContainers", 2, native("linkerd-proxy"));
     let warnings = reviewed(&mut pod);

@@ -1,5 +1,5 @@
-//! Properties for generated pods: a patch only adds, a second review changes nothing, the user's settings are
-//! preserved, and lists are only extended.
+//! Property tests over generated pods: a patch only adds, a second review changes nothing, the
+//! user's settings are preserved, and lists are only extended.
 
 use json_patch::PatchOperation;
 use pawl_crds::names::{annotations::INJECTED, env};
@@ -71,6 +71,7 @@ const MESH_LISTS: [&str; 2] = [
 fn pod() -> impl Strategy<Value = Value> {
     let names = vec(select(vec!["jobs", "payments", "leases", "tree"]), 1..4);
     let volume = "[a-z]{1,5}".prop_map(|name| json!({"name": name, "emptyDir": {}}));
+
     (
         names,
         vec((annotation(), "[1-9,]{0,5}"), 0..3),
@@ -90,6 +91,7 @@ fn pod() -> impl Strategy<Value = Value> {
             for name in switches {
                 annotations.insert(name.to_owned(), "true".into());
             }
+
             let mut pod = json!({"metadata": {"annotations": annotations}, "spec": {"containers": containers, "x": [1]}});
             if let Some(init) = init {
                 pod["spec"]["initContainers"] = init.into();
@@ -101,7 +103,8 @@ fn pod() -> impl Strategy<Value = Value> {
         })
 }
 
-/// Removes Pawl's items from a list. They must be at their expected positions.
+/// Removes the items that Pawl added from the list `after`. An item that is also in `before`
+/// belongs to the user, and is kept.
 fn without(after: &mut Value, before: &Value, is_ours: impl Fn(&Value) -> bool) {
     if let Some(items) = after.as_array_mut() {
         items.retain(|item| !is_ours(item) || before.as_array().is_some_and(|b| b.contains(item)));
@@ -111,22 +114,25 @@ fn without(after: &mut Value, before: &Value, is_ours: impl Fn(&Value) -> bool) 
     }
 }
 
-/// Restores the original text of an extended list, which must contain all of its entries.
+/// Asserts that an extended comma-separated list still has all of its original entries, and
+/// restores its original value.
 fn shorten(after: &mut Value, before: &Value) {
     let entries = |list: &Value| -> Vec<String> {
         let text = list.as_str().unwrap_or_default().split(',');
         let entries = text.map(|entry| entry.trim().to_owned());
         entries.filter(|entry| !entry.is_empty()).collect()
     };
+
     let now = entries(after);
     assert!(
         entries(before).iter().all(|entry| now.contains(entry)),
         "{before} became {after}"
     );
+
     *after = before.clone();
 }
 
-/// Removes all additions. The result must be the original pod.
+/// Reverts everything that the webhook is allowed to change, which must leave the original pod.
 fn undo(after: &mut Value, before: &Value) {
     let annotations = after["metadata"]["annotations"].as_object_mut().unwrap();
     annotations.remove(INJECTED);
@@ -136,12 +142,14 @@ fn undo(after: &mut Value, before: &Value) {
             None => drop(annotations.remove(name)),
         }
     }
-    let is_volume = |item: &Value| ALL.iter().any(|volume| item["name"] == volume.0);
+
+    let is_volume = |item: &Value| ALL.iter().any(|volume| item["name"] == volume.name);
     let is_variable = |item: &Value| {
         [env::URL, env::TOKEN_FILE, env::SOCKET]
             .iter()
             .any(|name| item["name"] == *name)
     };
+
     without(
         &mut after["spec"]["volumes"],
         &before["spec"]["volumes"],
@@ -151,14 +159,21 @@ fn undo(after: &mut Value, before: &Value) {
     without(init, &before["spec"]["initContainers"], |c| {
         c["name"] == "pawl-sidecar"
     });
+
     for list in ["initContainers", "containers"] {
         let containers = after["spec"][list].as_array_mut();
         for (index, container) in containers.into_iter().flatten().enumerate() {
             let before = &before["spec"][list][index];
             without(&mut container["env"], &before["env"], is_variable);
-            let (variables, written) = (&mut container["env"], before["env"].as_array());
-            let (variables, written) = (variables.as_array_mut(), written.map_or(0, Vec::len));
-            for (place, variable) in variables.into_iter().flatten().enumerate().take(written) {
+
+            let original_len = before["env"].as_array().map_or(0, Vec::len);
+            let variables = container["env"].as_array_mut();
+            for (place, variable) in variables
+                .into_iter()
+                .flatten()
+                .enumerate()
+                .take(original_len)
+            {
                 if variable["name"]
                     .as_str()
                     .is_some_and(|name| name.eq_ignore_ascii_case("NO_PROXY"))
@@ -166,15 +181,17 @@ fn undo(after: &mut Value, before: &Value) {
                     shorten(&mut variable["value"], &before["env"][place]["value"]);
                 }
             }
+
             if let Some(variables) = container["env"].as_array_mut() {
                 let is_added = |one: &Value| {
                     one["name"]
                         .as_str()
                         .is_some_and(|name| name.eq_ignore_ascii_case("NO_PROXY"))
                 };
-                let added = variables.split_off(written.min(variables.len()));
+                let added = variables.split_off(original_len.min(variables.len()));
                 assert!(added.iter().all(is_added), "{added:?}");
             }
+
             without(
                 &mut container["volumeMounts"],
                 &before["volumeMounts"],
@@ -184,7 +201,7 @@ fn undo(after: &mut Value, before: &Value) {
     }
 }
 
-/// Removes members that are null, which mean the same as absent ones.
+/// Recursively removes object members that are null, which is equivalent to their being absent.
 fn compact(value: &mut Value) {
     match value {
         Value::Object(members) => {
@@ -201,25 +218,28 @@ proptest! {
     fn a_patch_only_adds_and_only_once(before in pod()) {
         let patch = mutate(&config(), NAMESPACE, &before).unwrap().patch;
         let mut after = before.clone();
-        // Checks each step, because an `add` to an existing member would replace it.
+
+        // Check each operation separately, because an `add` to an existing member would replace it.
         for step in &patch.0 {
             let path = step.path().to_string();
             match step {
                 PatchOperation::Add(_) => {
                     let in_list = path.ends_with("/0") || path.ends_with("/-");
-                    prop_assert!(in_list || after.pointer(&path).is_none(), "{path} is there");
+                    prop_assert!(in_list || after.pointer(&path).is_none(), "{path} already exists");
                 }
-                // Only lists may be replaced, which `undo` checks.
+                // Only comma-separated lists may be replaced. `undo_injection` verifies that.
                 PatchOperation::Replace(_) => {}
                 _ => prop_assert!(false, "{step} does not add"),
             }
             json_patch::patch(&mut after, std::slice::from_ref(step)).unwrap();
         }
+
         prop_assert_eq!(&after["spec"]["initContainers"][0]["name"], "pawl-sidecar");
         prop_assert!(mutate(&config(), NAMESPACE, &after).unwrap().patch.0.is_empty());
-        let mut left = after;
-        undo(&mut left, &before);
-        compact(&mut left);
-        prop_assert_eq!(left, before);
+
+        let mut reverted = after;
+        undo(&mut reverted, &before);
+        compact(&mut reverted);
+        prop_assert_eq!(reverted, before);
     }
 }
