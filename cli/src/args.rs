@@ -1,4 +1,4 @@
-//! The command line.
+//! The command-line arguments.
 
 use std::path::PathBuf;
 
@@ -36,12 +36,12 @@ pub(crate) struct Args {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Verb {
-    /// Run a command while holding a key, and end it before the lock is lost
+    /// Run a command while holding a lock, and stop it before the lock is lost
     #[command(after_help = format!("{EXAMPLES}\n\n{EXIT_CODES}"))]
     Run(Run),
     /// Show who holds a key
     Who {
-        /// The key
+        /// The key to look up
         #[arg(value_parser = Key::try_new)]
         key: Key,
         #[command(flatten)]
@@ -54,17 +54,17 @@ pub(crate) enum Verb {
     },
     /// Check that no newer fencing token was presented for a key; exit with 76 if one was
     Fence {
-        /// The key
+        /// The key that the token was issued for
         #[arg(value_parser = Key::try_new)]
         key: Key,
-        /// The token, such as $PAWL_FENCING_TOKEN
+        /// The token to check, such as $PAWL_FENCING_TOKEN
         token: u64,
         #[command(flatten)]
         show: Show,
     },
-    /// Print the completions for a shell
+    /// Print a shell completion script
     Completions {
-        /// The shell
+        /// The shell to generate the script for
         shell: Shell,
     },
     /// Write the man pages

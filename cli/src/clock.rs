@@ -1,4 +1,4 @@
-//! The boot clock, which counts the time in which the machine is suspended, and the wall clock.
+//! The boot clock, which keeps counting while the machine is suspended, and the wall clock.
 
 use std::time::Duration;
 
@@ -7,25 +7,27 @@ use rustix::time::{ClockId, clock_gettime};
 
 #[cfg(target_os = "linux")]
 const BOOT: ClockId = ClockId::Boottime;
-/// This clock counts suspended time on macOS.
+/// On macOS, the monotonic clock includes the time spent suspended.
 #[cfg(not(target_os = "linux"))]
 const BOOT: ClockId = ClockId::Monotonic;
 
-/// The longest sleep while a command runs. Timeouts of the system stop during suspension, so this is how long a command
-/// may outlive its deadline when the machine resumes.
+/// The maximum time to sleep while a command is running. System timeouts do not advance while the
+/// machine is suspended, so this bounds how long a command can outlive its deadline after the
+/// machine resumes.
 pub(crate) const NAP: Duration = Duration::from_millis(50);
 
 pub(crate) fn now() -> Instant {
-    let since_boot = Duration::try_from(clock_gettime(BOOT)).expect("the boot is in the past");
+    let since_boot =
+        Duration::try_from(clock_gettime(BOOT)).expect("the time since boot is not negative");
     Instant::default().saturating_add(since_boot)
 }
 
-/// The wall clock. It only names occurrences, because it may jump.
+/// Reads the wall clock. It may jump, so it is only used to name the occurrences of a job.
 pub(crate) fn wall() -> jiff::Timestamp {
     jiff::Timestamp::now()
 }
 
-/// The time until `instant`; zero if it has passed.
+/// Returns the time until `instant`, or zero if it has passed.
 pub(crate) fn until(instant: Instant) -> Duration {
     instant.saturating_since(now())
 }

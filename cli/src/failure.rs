@@ -1,27 +1,30 @@
-//! Failures, and their exit codes. The numbers are those of `sysexits.h` and of the shell.
+//! The program's errors and their exit codes, which follow `sysexits.h` and the shell's
+//! conventions.
 
 use std::{io, time::Duration};
 
 use crate::duration;
 
+/// `EX_USAGE` in `sysexits.h`.
 pub(crate) const USAGE: u8 = 64;
 
-/// A reason why the program ends without the command's exit code.
+/// Why the program exits with a code of its own, instead of the command's.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Failure {
-    /// The same call fails again.
+    /// The arguments or the request are invalid, so retrying would not help.
     #[error("{0}")]
     Usage(String),
-    /// The sidecar or its backend cannot serve the call now.
+    /// The sidecar or its backend cannot serve the request right now.
     #[error("{0}")]
     Unavailable(String),
+    /// Someone else holds the key.
     #[error("{detail}")]
     Busy {
         detail: String,
-        /// When the key is free, if its holder seems dead.
+        /// How long until the key becomes free, if its holder appears to be dead.
         free_in: Option<Duration>,
     },
-    /// The key of `--once` has a mark.
+    /// The key of `--once` is already marked as done.
     #[error("already done {} ago, by the run with the token {token}", duration::format(*.ago))]
     Done { token: u64, ago: Duration },
     #[error("lost the lock: {0}")]
@@ -58,7 +61,7 @@ impl From<rustix::io::Errno> for Failure {
     }
 }
 
-/// The exit code that a shell shows for a process that a signal ended.
+/// Returns the exit code that a shell reports for a process that was killed by `signal`.
 pub(crate) fn code_of_signal(signal: i32) -> u8 {
     u8::try_from(128 + signal).unwrap_or(u8::MAX)
 }

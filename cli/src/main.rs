@@ -1,12 +1,15 @@
-//! `pawl`: runs a command under a lock, and shows who holds a key.
+//! The `pawl` command-line tool, which runs a command under a lock and shows who holds a key.
 //!
 //! # Invariants
-//! * The command's process group has ended before the lease's deadline, by the boot clock ([`run`]).
-//! * The lease is released only after that group has ended, also if this program is killed.
-//! * A run is marked as done only after that group has ended with the exit code 0, under a lease that was never lost.
+//! * The command's process group has exited before the lease's deadline, as measured on the boot
+//!   clock (see [`run`]).
+//! * The lease is only released after that group has exited, even if this program is killed.
+//! * A run is only marked as done after that group has exited with code 0, under a lease that was
+//!   never lost.
 //!
 //! # Must not depend on
-//! An async runtime, or the sidecar's code: the program is small, starts in a millisecond, and uses the HTTP API alone.
+//! An async runtime, or the sidecar's code. The program is small, starts in a millisecond, and only
+//! uses the HTTP API.
 
 use std::{
     env,
@@ -31,11 +34,12 @@ mod show;
 mod sidecar;
 
 fn main() -> ExitCode {
-    let done = run::helper::main(env::args_os().skip(1)).unwrap_or_else(|| {
+    // `pawl run` re-executes this program for its helper processes, which bypass clap.
+    let result = run::helper::main(env::args_os().skip(1)).unwrap_or_else(|| {
         match Args::try_parse() {
             Ok(args) => execute(args.verb),
             Err(error) => {
-                // An error means that the reader has left.
+                // Printing only fails if the reader has closed the pipe.
                 let _ = error.print();
                 Ok(if error.use_stderr() {
                     failure::USAGE
@@ -45,15 +49,16 @@ fn main() -> ExitCode {
             }
         }
     });
-    ExitCode::from(done.unwrap_or_else(|failure| {
-        say(&failure);
-        failure.code()
+
+    ExitCode::from(result.unwrap_or_else(|error| {
+        say(&error);
+        error.code()
     }))
 }
 
-/// Returns the exit code.
-fn execute(verb: Verb) -> Result<u8, Failure> {
-    match verb {
+/// Executes a subcommand, and returns the exit code.
+fn execute(subcommand: Verb) -> Result<u8, Failure> {
+    match subcommand {
         Verb::Run(run) => return run::run(run),
         Verb::Who { key, show } => show::who(&show, &key)?,
         Verb::List { show } => show::list(&show)?,
@@ -69,10 +74,12 @@ fn execute(verb: Verb) -> Result<u8, Failure> {
             })?;
         }
     }
+
     Ok(0)
 }
 
-/// Writes a line to standard output. A reader that has left, as `head` does, is no error.
+/// Writes a line to standard output. It is not an error if the reader has closed the pipe, as
+/// `head` does.
 fn print(line: impl Display) -> Result<(), Failure> {
     match writeln!(io::stdout(), "{line}") {
         Err(error) if error.kind() != io::ErrorKind::BrokenPipe => Err(error.into()),
@@ -80,8 +87,9 @@ fn print(line: impl Display) -> Result<(), Failure> {
     }
 }
 
-/// Writes a line to standard error, in one piece because other processes share it.
+/// Writes a line to standard error. It uses a single write, because other processes share the
+/// stream.
 fn say(line: impl Display) {
-    // There is no other place to report an error.
+    // If this fails, there is nowhere left to report it.
     let _ = io::stderr().write_all(format!("pawl: {line}\n").as_bytes());
 }

@@ -1,12 +1,17 @@
-//! `pawl run`: a command under a lock.
+//! `pawl run`, which runs a command under a lock.
 //!
-//! Three processes hold the socket of the lease's event stream, and the lease lives until the last of them has ended:
-//! * This one, the **wrapper**, acquires the lease ([`wait`]), follows its deadline ([`lease`]), and forwards signals to the
-//!   command and ends it in time ([`supervise`]).
-//! * The **command** leads a process group ([`group`]). Its children inherit the socket too.
-//! * The **guard** kills that group if the wrapper dies, or is still stopped or blocked at the deadline ([`guard`]).
+//! Three processes share the socket of the lease's event stream, and the lease lasts until all of
+//! them have exited:
+//! * This process is the **wrapper**. It acquires the lease ([`wait`]) and tracks its deadline
+//!   ([`lease`]). It also forwards signals to the command, and terminates it before the deadline
+//!   ([`supervise`]).
+//! * The **command** is the leader of its own process group ([`group`]). Its children inherit the
+//!   socket too.
+//! * The **guard** kills that group if the wrapper dies, or if the wrapper is stopped or blocked at
+//!   the deadline ([`guard`]).
 //!
-//! The main thread makes all decisions. Two more threads read signals and the stream, and wake it.
+//! The wrapper's main thread makes all decisions. Two other threads read the signals and the event
+//! stream, and wake the main thread.
 
 use std::{
     ffi::OsString,
@@ -41,40 +46,42 @@ mod wait;
 #[derive(Debug, clap::Args)]
 #[expect(clippy::struct_excessive_bools, reason = "each is a flag")]
 pub(crate) struct Run {
-    /// Try once, and do not wait
+    /// Fail immediately if the key is busy, instead of waiting
     #[arg(short, long, conflicts_with_all = ["wait", "standby"])]
     nonblock: bool,
     /// Wait at most this long, such as 10m; a bare number is seconds. Default: no limit
     #[arg(short, long, value_name = "DURATION", value_parser = duration::parse, conflicts_with = "standby")]
     wait: Option<Duration>,
-    /// Hold the key beside other shared holders
+    /// Take a shared lock, which other shared holders can have at the same time
     #[arg(short, long)]
     shared: bool,
     /// The exit code if the key is busy, instead of 75
     #[arg(short = 'E', long, value_name = "CODE")]
     conflict_exit_code: Option<u8>,
-    /// When the lock is lost, wait for it and start the command again
+    /// If the lock is lost, wait for it again and restart the command
     #[arg(long)]
     standby: bool,
-    /// Skip the command if it has succeeded under this key before. {minute}, {hour} and {day} in the key become the time in UTC
+    /// Skip the command if it has already succeeded under this key. {minute}, {hour} and {day} in
+    /// the key are replaced with the current time in UTC
     #[arg(long)]
     once: bool,
     /// How long --once remembers a success, at most 720h. Default: 24h
     #[arg(long, value_name = "DURATION", value_parser = duration::parse, requires = "once")]
     keep: Option<Duration>,
-    /// Keep the key from others for this long after the grant, even if the command ends earlier
+    /// Keep the key locked for at least this long after the grant, even if the command exits
+    /// earlier
     #[arg(long, value_name = "DURATION", value_parser = duration::parse)]
     min_hold: Option<Duration>,
-    /// The holder's name that others see. Default: the sidecar's name
+    /// The holder's name, as others see it. Default: the sidecar's name
     #[arg(long, value_name = "NAME")]
     owner: Option<Owner>,
     /// How long the lock lasts without a renewal. Default: `lease.ttl` of the policy
     #[arg(long, value_name = "DURATION", value_parser = duration::parse)]
     ttl: Option<Duration>,
-    /// Do not report waiting, a busy key, or a run that was done before
+    /// Print no messages about waiting, a busy key, or a run that is already done
     #[arg(short, long)]
     quiet: bool,
-    /// Run this line with /bin/sh, instead of a command after `--`
+    /// Run this command line with /bin/sh, instead of a command after `--`
     #[arg(
         short = 'c',
         long = "command",
@@ -82,10 +89,11 @@ pub(crate) struct Run {
         conflicts_with = "words"
     )]
     line: Option<OsString>,
-    /// The key to hold
+    /// The key to lock
     #[arg(value_parser = Key::try_new)]
     key: Key,
-    /// The command and its arguments. It gets PAWL_FENCING_TOKEN, PAWL_KEY, PAWL_POLICY and PAWL_URL
+    /// The command and its arguments. Its environment includes PAWL_FENCING_TOKEN, PAWL_KEY,
+    /// PAWL_POLICY and PAWL_URL
     #[arg(last = true, value_name = "COMMAND", required_unless_present = "line")]
     words: Vec<OsString>,
     #[command(flatten)]
@@ -93,7 +101,8 @@ pub(crate) struct Run {
 }
 
 impl Run {
-    /// Checks the options of `--once`, and fixes its key: a caller that waits keeps its occurrence.
+    /// Rejects options that conflict with `--once`, and expands the placeholders in the key. They
+    /// are expanded only once, so a caller that has to wait still runs the same occurrence.
     fn prepare_once(&mut self) -> Result<(), Failure> {
         let conflict = if self.shared {
             "--shared, because only one caller may run the command"
@@ -103,11 +112,13 @@ impl Run {
             self.key = occurrence::key(&self.key)?;
             return Ok(());
         };
+
         Err(Failure::Usage(format!(
             "--once cannot be used with {conflict}; remove one of them"
         )))
     }
 
+    /// Returns the program to run, followed by its arguments.
     fn command(&self) -> Vec<OsString> {
         match &self.line {
             Some(line) => vec!["/bin/sh".into(), "-c".into(), line.clone()],
@@ -115,6 +126,7 @@ impl Run {
         }
     }
 
+    /// Prints a progress message, unless `--quiet` is set.
     fn report(&self, line: impl std::fmt::Display) {
         if !self.quiet {
             say(line);
@@ -122,11 +134,12 @@ impl Run {
     }
 }
 
-/// Returns the exit code.
+/// Executes `pawl run`, and returns the exit code.
 pub(crate) fn run(mut run: Run) -> Result<u8, Failure> {
     if run.once {
         run.prepare_once()?;
     }
+
     let sidecar = Sidecar::new(&run.sidecar)?;
     match signals::catch(|signals| terms(&run, &sidecar, signals)) {
         Err(busy @ Failure::Busy { .. }) => {
@@ -137,23 +150,28 @@ pub(crate) fn run(mut run: Run) -> Result<u8, Failure> {
             run.report(format_args!("{}: {done}", run.key.as_str()));
             Ok(done.code())
         }
-        ended => ended,
+        result => result,
     }
 }
 
-/// Acquires the lease and runs the command, until it ends by itself or a failure is final.
+/// Acquires the lease and runs the command. Repeats that after a retryable error, or after a loss
+/// with `--standby`, until the command exits on its own or an error is final.
+///
+/// Each period in which the command runs under one lease is called a *term*.
 fn terms(run: &Run, sidecar: &Sidecar<'_>, signals: &Signals) -> Result<u8, Failure> {
     let mut waiter = Waiter::new(run, sidecar, signals);
     loop {
-        // The scope ends the stream, and with it the lease, after `supervise` has ended the command.
-        let term = waiter.ask().and_then(|(socket, asked)| {
+        // Leaving the scope closes the stream and so releases the lease. By then `supervise` has
+        // terminated the command.
+        let result = waiter.ask().and_then(|(socket, sent_at)| {
             thread::scope(|scope| {
                 let stream = Stream::read(scope, sidecar, &socket)?;
-                let lease = waiter.wait(&stream, asked)?;
+                let lease = waiter.wait(&stream, sent_at)?;
                 supervise::supervise(run, lease, &stream, signals)
             })
         });
-        match term {
+
+        match result {
             Ok(code) => return Ok(code),
             Err(lost @ Failure::Lost(_)) if run.standby && !signals.was_asked_to_end() => {
                 say(format_args!("{lost}; waiting for the next term"));
@@ -164,13 +182,15 @@ fn terms(run: &Run, sidecar: &Sidecar<'_>, signals: &Signals) -> Result<u8, Fail
     }
 }
 
-/// Reads `items` on a thread, and unparks the calling thread for each. The thread ends with the items or the receiver.
+/// Spawns a thread that forwards `items` to the returned channel, and unparks the calling thread
+/// after each one. The thread exits when the iterator ends or the receiver is dropped.
 fn feed<'scope, T: Send + 'scope>(
     scope: &'scope Scope<'scope, '_>,
     items: impl Iterator<Item = T> + Send + 'scope,
 ) -> io::Result<Receiver<T>> {
     let (sender, receiver) = sync_channel(16);
     let caller = thread::current();
+
     thread::Builder::new().spawn_scoped(scope, move || {
         for item in items {
             if sender.send(item).is_err() {
@@ -179,5 +199,6 @@ fn feed<'scope, T: Send + 'scope>(
             caller.unpark();
         }
     })?;
+
     Ok(receiver)
 }

@@ -1,4 +1,6 @@
-//! The client of the sidecar. It speaks HTTP/1.0, where an answer has no chunks and ends with its connection.
+//! The HTTP client for the sidecar's API.
+//!
+//! It speaks HTTP/1.0, so a response is never chunked and simply ends when the connection closes.
 
 use std::{
     env, fs,
@@ -16,25 +18,28 @@ use serde_json::Value;
 use crate::{clock, duration, failure::Failure};
 
 const DEFAULT_URL: &str = "http://127.0.0.1:4600";
-/// The limit of an answer and of an event. The longest list has about 2 MB.
+/// The maximum size of a response or an event. The largest list of leases is about 2 MB.
 const MAX_ANSWER: u64 = 8 << 20;
-/// The silence after which the sidecar counts as hung: two heartbeats of a stream.
+/// How long the sidecar may send nothing before it is considered hung. This is two keep-alive
+/// intervals of an event stream.
 pub(crate) const SILENCE: Duration = Duration::from_secs(30);
 
-/// A connection, also over TCP: the system calls in use are the same for both kinds.
+/// A connection to the sidecar. TCP connections use this type too, because the system calls that
+/// are needed work the same for both kinds of socket.
 pub(crate) type Socket = UnixStream;
 
 /// The options that select a sidecar and a policy.
 #[derive(Debug, clap::Args)]
 #[command(next_help_heading = "Sidecar")]
 pub(crate) struct Options {
-    /// The policy of the key; `-` is the only policy of the sidecar
+    /// The policy that the key belongs to; `-` selects the sidecar's only policy
     #[arg(long, env = "PAWL_POLICY", default_value = "-", value_name = "NAME", value_parser = policy)]
     policy: String,
-    /// The sidecar's address, http://HOST:PORT or unix:/PATH. Default: the socket in PAWL_SOCKET, or else port 4600
+    /// The sidecar's address, http://HOST:PORT or unix:/PATH. Default: the socket in PAWL_SOCKET,
+    /// or else port 4600
     #[arg(long, env = "PAWL_URL", value_name = "URL")]
     sidecar: Option<String>,
-    /// The file with the bearer token, for a policy that requires one
+    /// The file that contains the bearer token, if the policy requires one
     #[arg(long, env = "PAWL_TOKEN_FILE", value_name = "FILE")]
     token_file: Option<PathBuf>,
     /// How long to retry while the sidecar or its backend is unavailable
@@ -42,6 +47,7 @@ pub(crate) struct Options {
     connect: Duration,
 }
 
+/// Validates the value of `--policy`.
 fn policy(name: &str) -> Result<String, pawl_lock::name::InvalidName> {
     if name != "-" {
         PolicyName::try_new(name)?;
@@ -49,6 +55,7 @@ fn policy(name: &str) -> Result<String, pawl_lock::name::InvalidName> {
     Ok(name.into())
 }
 
+/// Sends requests to one sidecar, each over a new connection.
 #[derive(Debug)]
 pub(crate) struct Sidecar<'a> {
     pub(crate) url: String,
@@ -70,37 +77,47 @@ impl Address {
         if let Some(path) = url.strip_prefix("unix:") {
             return Ok(Self::Unix(path.into()));
         }
-        let host = url.strip_prefix("http://");
-        let host = host.ok_or_else(|| io::Error::other("unknown scheme"))?;
-        let host = host.trim_end_matches('/').to_owned();
+
+        let host = url
+            .strip_prefix("http://")
+            .ok_or_else(|| io::Error::other("unknown scheme"))?
+            .trim_end_matches('/')
+            .to_owned();
         let resolved = host.to_socket_addrs()?.collect();
         Ok(Self::Tcp { host, resolved })
     }
 
-    /// Returns a connection and the value of `Host`.
+    /// Opens a connection. Returns it together with the value for the `Host` header.
     fn connect(&self, timeout: Duration) -> io::Result<(Socket, &str)> {
         let (host, resolved) = match self {
             Self::Unix(path) => return Ok((UnixStream::connect(path)?, "localhost")),
             Self::Tcp { host, resolved } => (host, resolved),
         };
-        let mut connected = Err(io::ErrorKind::AddrNotAvailable.into());
+
+        // Try each resolved address until one accepts the connection.
+        let mut result = Err(io::ErrorKind::AddrNotAvailable.into());
         for address in resolved {
-            connected = connected.or_else(|_| TcpStream::connect_timeout(address, timeout));
+            result = result.or_else(|_| TcpStream::connect_timeout(address, timeout));
         }
-        Ok((OwnedFd::from(connected?).into(), host))
+        Ok((OwnedFd::from(result?).into(), host))
     }
 }
 
 impl<'a> Sidecar<'a> {
     pub(crate) fn new(options: &'a Options) -> Result<Self, Failure> {
-        let socket = || Some(format!("unix:{}", env::var("PAWL_SOCKET").ok()?));
-        let url = options.sidecar.clone().or_else(socket);
-        let url = url.unwrap_or_else(|| DEFAULT_URL.into());
+        let socket_url = || Some(format!("unix:{}", env::var("PAWL_SOCKET").ok()?));
+        let url = options
+            .sidecar
+            .clone()
+            .or_else(socket_url)
+            .unwrap_or_else(|| DEFAULT_URL.into());
+
         let address = Address::parse(&url).map_err(|error| {
             Failure::Usage(format!(
                 "--sidecar (PAWL_URL): `{url}` is no address ({error}); give http://HOST:PORT or unix:/PATH"
             ))
         })?;
+
         Ok(Self {
             url,
             address,
@@ -108,12 +125,12 @@ impl<'a> Sidecar<'a> {
         })
     }
 
-    /// The path of a policy's `locks`.
+    /// Returns the path of the selected policy in an API collection, such as `locks`.
     pub(crate) fn policy_path(&self, collection: &str) -> String {
         format!("/v1/{collection}/{}", self.options.policy)
     }
 
-    /// The path of a key among the `locks`, `once` or `fences`.
+    /// Returns the path of a key in the collection `locks`, `once` or `fences`.
     pub(crate) fn key_path(&self, collection: &str, key: &Key) -> String {
         let key = utf8_percent_encode(key.as_str(), NON_ALPHANUMERIC);
         format!("{}/{key}", self.policy_path(collection))
@@ -126,7 +143,8 @@ impl<'a> Sidecar<'a> {
         }
     }
 
-    /// Sends a request and returns the body of its answer, which is `null` if there is none. `timeout` is for each step.
+    /// Sends a request, and returns the response body, or `null` if it is empty. `timeout` applies
+    /// separately to connecting and to each read.
     pub(crate) fn call(
         &self,
         method: &str,
@@ -138,7 +156,7 @@ impl<'a> Sidecar<'a> {
         self.read_body(self.read_head(&socket)?)
     }
 
-    /// Sends a request on a new connection.
+    /// Sends a request on a new connection, and returns the connection to read the response from.
     pub(crate) fn send(
         &self,
         method: &str,
@@ -147,50 +165,60 @@ impl<'a> Sidecar<'a> {
         body: &str,
         timeout: Duration,
     ) -> Result<Socket, Failure> {
-        let broken = |error| self.unreachable(error);
-        let (mut socket, host) = self.address.connect(timeout).map_err(broken)?;
-        // The token is read after the connection is made, because a sidecar that starts may create the file.
+        let unreachable = |error| self.unreachable(error);
+        let (mut socket, host) = self.address.connect(timeout).map_err(unreachable)?;
+
+        // Read the token only after connecting, because a sidecar that is still starting may not
+        // have created the file yet.
         let request = format!(
             "{method} {path} HTTP/1.0\r\nHost: {host}\r\nAccept: {accept}\r\n{}\
              Content-Type: application/json\r\nContent-Length: {}\r\n\r\n{body}",
             self.authorization()?,
             body.len(),
         );
+
         socket.set_read_timeout(Some(timeout))?;
-        socket.write_all(request.as_bytes()).map_err(broken)?;
+        socket.write_all(request.as_bytes()).map_err(unreachable)?;
         Ok(socket)
     }
 
+    /// Returns the `Authorization` header line, or an empty string if there is no token file.
     fn authorization(&self) -> Result<String, Failure> {
         let Some(file) = &self.options.token_file else {
             return Ok(String::new());
         };
+
         let token = fs::read_to_string(file).map_err(|error| {
             let file = file.display();
             Failure::Usage(format!(
                 "--token-file (PAWL_TOKEN_FILE): cannot read {file}: {error}"
             ))
         })?;
+
         let token = token.lines().next().unwrap_or_default().trim();
         Ok(format!("Authorization: Bearer {token}\r\n"))
     }
 
-    /// Reads the head of a successful answer, or the whole of another one.
+    /// Reads the response head. On success, returns a reader that is positioned at the body.
+    /// Otherwise reads the body too, and converts it to an error.
     pub(crate) fn read_head<'s>(
         &self,
         socket: &'s Socket,
     ) -> Result<BufReader<&'s Socket>, Failure> {
         let mut reader = BufReader::new(socket);
         let head = self.read_block(&mut reader)?;
+
         match head.split(' ').nth(1) {
             Some("200" | "204") => Ok(reader),
             _ => Err(self.problem(&self.read_body(reader)?)),
         }
     }
 
-    /// Reads up to the next empty line: a head, or an event.
+    /// Reads up to the next empty line, which ends both a response head and a server-sent event.
     pub(crate) fn read_block(&self, reader: &mut impl BufRead) -> Result<String, Failure> {
-        let (mut reader, mut block) = (reader.take(MAX_ANSWER), String::new());
+        let mut reader = reader.take(MAX_ANSWER);
+        let mut block = String::new();
+
         while !block.ends_with("\n\n") && !block.ends_with("\n\r\n") {
             match reader.read_line(&mut block) {
                 Ok(0) => return Err(self.unreachable(io::ErrorKind::UnexpectedEof.into())),
@@ -198,6 +226,7 @@ impl<'a> Sidecar<'a> {
                 Err(error) => return Err(self.unreachable(error)),
             }
         }
+
         Ok(block)
     }
 
@@ -210,12 +239,13 @@ impl<'a> Sidecar<'a> {
         }
     }
 
-    /// The failure that a problem of the API stands for.
+    /// Converts a problem document, the API's error response, into an error.
     pub(crate) fn problem(&self, problem: &Value) -> Failure {
         let (Some(status), Some(detail)) = (problem["status"].as_u64(), problem["detail"].as_str())
         else {
             return self.unreachable(io::Error::other("the answer is not one of Pawl"));
         };
+
         let number = |value: &Value| value.as_u64().unwrap_or_default();
         match status {
             401 => Failure::Usage(format!("{detail}; check --token-file (PAWL_TOKEN_FILE)")),
@@ -237,12 +267,14 @@ impl<'a> Sidecar<'a> {
         }
     }
 
+    /// Builds the error for a sidecar that cannot be reached or sent no valid response.
     pub(crate) fn unreachable(&self, error: io::Error) -> Failure {
         let cause = match error.kind() {
             io::ErrorKind::WouldBlock => "timed out".into(),
             io::ErrorKind::UnexpectedEof => "it closed the connection".into(),
             _ => error.to_string(),
         };
+
         Failure::Unavailable(format!(
             "no answer from a sidecar at {}: {cause}; start pawl-sidecar, give the pod the label pawl.dev/inject, \
              or set PAWL_URL",
@@ -251,26 +283,29 @@ impl<'a> Sidecar<'a> {
     }
 }
 
-/// Decides whether to try again while the sidecar or its backend is unavailable.
+/// Decides whether and when to retry while the sidecar or its backend is unavailable.
 #[derive(Debug)]
 pub(crate) struct Retries {
+    /// How long an outage may last before its error is final.
     pub(crate) limit: Duration,
     failing_since: Option<Instant>,
 }
 
 impl Retries {
-    /// Returns the pause before the next try, or the failure if there is no next try.
+    /// Returns the delay before the next retry. Returns the error instead if it is not retryable,
+    /// or if the outage has lasted too long.
     pub(crate) fn pause(&mut self, failure: Failure) -> Result<Duration, Failure> {
         let now = clock::now();
-        let failing = now.saturating_since(*self.failing_since.get_or_insert(now));
-        if !matches!(failure, Failure::Unavailable(_)) || failing >= self.limit {
+        let outage = now.saturating_since(*self.failing_since.get_or_insert(now));
+        if !matches!(failure, Failure::Unavailable(_)) || outage >= self.limit {
             return Err(failure);
         }
-        let pause = (failing / 4).clamp(Duration::from_millis(20), Duration::from_secs(1));
-        Ok(pause.min(self.limit.saturating_sub(failing)))
+
+        let delay = (outage / 4).clamp(Duration::from_millis(20), Duration::from_secs(1));
+        Ok(delay.min(self.limit.saturating_sub(outage)))
     }
 
-    /// Notes that the sidecar works.
+    /// Records that the sidecar is working, which ends the current outage.
     pub(crate) const fn reset(&mut self) {
         self.failing_since = None;
     }

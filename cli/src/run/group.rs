@@ -16,34 +16,41 @@ use crate::{
     sidecar::Socket,
 };
 
-/// The lowest descriptor for the inherited socket. Shell scripts use those below it, and would close it.
+/// The lowest file descriptor to use for the inherited socket. Shell scripts use the lower ones for
+/// redirections, which would close it.
 const FIRST_DESCRIPTOR: i32 = 10;
 
-/// Dropping it kills the processes that are left.
+/// The process group of the command and its descendants. Dropping it kills any that remain.
 pub(super) struct Group {
     pub(super) id: Pid,
     pub(super) guard: Guard,
-    /// The exit code of the command, which leads the group.
+    /// The exit code of the command, which is the group's leader, once it has exited.
     code: Option<u8>,
 }
 
 impl Group {
-    /// Starts the guard, and the command's process, which stops itself before `exec`. Both inherit `socket`.
+    /// Starts the command's process, which stops itself before `exec`, and then the guard. Both
+    /// inherit `socket`.
     ///
-    /// The main thread must call this, because the signal for a parent's death follows the thread.
+    /// This must be called from the main thread, because the parent-death signal is sent when the
+    /// spawning *thread* exits.
     pub(super) fn start(
         command: &[OsString],
         variables: impl IntoIterator<Item = (&'static str, String)>,
         socket: &Socket,
     ) -> Result<Self, Failure> {
-        // Orphans become children of the wrapper. Otherwise an init that does not reap them would keep the group alive.
+        // Adopt orphaned descendants. Otherwise an init process that does not reap them would keep
+        // the group alive.
         #[cfg(target_os = "linux")]
         rustix::process::set_child_subreaper(Some(getpid()))?;
+
         let inherited = fcntl_dupfd_cloexec(socket, FIRST_DESCRIPTOR)?;
         fcntl_setfd(&inherited, FdFlags::empty())?;
+
         let mut leader = helper::command(helper::EXEC, getpid());
         let id = Pid::from_child(&leader.args(command).envs(variables).spawn()?);
         let guard = Guard::start(id).inspect_err(|_| signal(id, Signal::KILL))?;
+
         Ok(Self {
             id,
             guard,
@@ -51,26 +58,27 @@ impl Group {
         })
     }
 
-    pub(super) fn signal(&self, which: Signal) {
-        signal(self.id, which);
+    pub(super) fn signal(&self, kind: Signal) {
+        signal(self.id, kind);
     }
 
-    /// Reaps all children that have ended. Returns the signal that has stopped the command, if one has.
+    /// Reaps all children that have exited. If the command has been stopped, returns the signal
+    /// that stopped it.
     pub(super) fn reap(&mut self) -> Option<Signal> {
-        let mut stop = None;
+        let mut stop_signal = None;
         while let Ok(Some((child, status))) = wait(WaitOptions::NOHANG | WaitOptions::UNTRACED) {
             if child == self.id && self.code.is_none() {
-                stop = status.stopping_signal().and_then(Signal::from_named_raw);
-                let own = status.exit_status().and_then(|code| code.try_into().ok());
-                self.code = own.or(status.terminating_signal().map(code_of_signal));
+                stop_signal = status.stopping_signal().and_then(Signal::from_named_raw);
+                let exit_code = status.exit_status().and_then(|code| code.try_into().ok());
+                self.code = exit_code.or(status.terminating_signal().map(code_of_signal));
             } else if !status.stopped() {
                 self.guard.reaped(child);
             }
         }
-        stop
+        stop_signal
     }
 
-    /// The command's exit code, once all processes of the group have ended.
+    /// Returns the command's exit code, but only once every process in the group has exited.
     pub(super) fn exit_code(&self) -> Option<u8> {
         self.code.filter(|_| has_ended(self.id))
     }
@@ -85,7 +93,7 @@ impl Drop for Group {
 }
 
 pub(super) fn signal(group: Pid, signal: Signal) {
-    // An error means that the group has ended, or that its processes belong to another user.
+    // An error means that the group no longer exists, or that its processes belong to another user.
     let _ = kill_process_group(group, signal);
 }
 
@@ -93,20 +101,22 @@ pub(super) fn has_ended(group: Pid) -> bool {
     test_kill_process_group(group) == Err(Errno::SRCH)
 }
 
-/// The helper that becomes the command. It returns only on a failure.
-pub(super) fn exec(wrapper: Pid, mut words: impl Iterator<Item = OsString>) -> Result<u8, Failure> {
+/// The entry point of the helper that becomes the command. It only returns if it fails.
+pub(super) fn exec(wrapper: Pid, mut argv: impl Iterator<Item = OsString>) -> Result<u8, Failure> {
     #[cfg(target_os = "linux")]
     rustix::process::set_parent_process_death_signal(Some(Signal::KILL))?;
-    // The signal is not sent for a wrapper that died before.
+    // The parent-death signal is not sent if the wrapper had already died.
     if getppid() != Some(wrapper) {
         return Err(Failure::Lost(
             "pawl ended before the command started".into(),
         ));
     }
-    // The wrapper continues this process when the guard knows the deadline.
+
+    // The wrapper continues this process once the guard knows the deadline.
     kill_process(getpid(), Signal::STOP)?;
-    let program = words.next().unwrap_or_default();
-    let source = Command::new(&program).args(words).exec();
+
+    let program = argv.next().unwrap_or_default();
+    let source = Command::new(&program).args(argv).exec();
     let program = program.display().to_string();
     Err(Failure::Exec { program, source })
 }

@@ -1,7 +1,8 @@
-//! The guard: a process that kills the command's group when the wrapper cannot.
+//! The guard, a process that kills the command's group if the wrapper cannot.
 //!
-//! Its standard input is a connection to the wrapper, on which it receives the instant to kill at. It also kills when
-//! that connection ends. It is in a group of its own, so that signals to the job or to the command miss it.
+//! Its standard input is a socket over which the wrapper sends the instant at which to kill the
+//! group. It also kills the group if that socket closes. The guard runs in its own process group,
+//! so that signals to the job or to the command do not reach it.
 
 use std::{
     io::{self, ErrorKind, Read, Write},
@@ -25,25 +26,29 @@ use crate::{
 
 const NEVER: Instant = Instant::from_nanos(u64::MAX);
 const TICK: Duration = Duration::from_millis(1);
-/// How long the guard keeps the lease for killed processes. Zombies that no init reaps would keep it for ever.
+/// How long the guard keeps the lease while it waits for killed processes to exit. Without a limit,
+/// zombies that no init process reaps would keep the lease forever.
 const DYING: Duration = Duration::from_secs(1);
 
-/// The wrapper's side. Dropping it ends the guard.
+/// The wrapper's handle to the guard. Dropping it kills the guard.
 pub(super) struct Guard {
-    /// `None` once it was reaped, because the id may be reused.
+    /// `None` once the guard has been reaped, because its process id may then be reused.
     process: Option<Pid>,
     connection: UnixStream,
+    /// The kill time that was last sent to the guard.
     sent: Instant,
 }
 
 impl Guard {
     pub(super) fn start(group: Pid) -> io::Result<Self> {
-        let (connection, theirs) = UnixStream::pair()?;
+        let (connection, guard_end) = UnixStream::pair()?;
         connection.set_nonblocking(true)?;
+
         let process = helper::command(helper::GUARD, group)
-            .stdin(OwnedFd::from(theirs))
+            .stdin(OwnedFd::from(guard_end))
             .stdout(Stdio::null())
             .spawn()?;
+
         Ok(Self {
             process: Some(Pid::from_child(&process)),
             connection,
@@ -51,20 +56,22 @@ impl Guard {
         })
     }
 
-    /// Sets when the group is killed.
+    /// Tells the guard when to kill the group. `None` cancels the kill.
     pub(super) fn kill_at(&mut self, instant: Option<Instant>) {
         let instant = instant.unwrap_or(NEVER);
         if instant != std::mem::replace(&mut self.sent, instant) {
-            // An error means that the guard is dead or stopped. The wrapper enforces the deadline too.
+            // An error means that the guard is dead or stopped. The wrapper still enforces the
+            // deadline itself.
             let _ = self.connection.write(&instant.as_nanos().to_ne_bytes());
         }
     }
 
+    /// Returns whether the guard has reported that it killed the group.
     pub(super) fn has_killed(&mut self) -> bool {
         matches!(self.connection.read(&mut [0]), Ok(1))
     }
 
-    /// Notes that a child of the wrapper was reaped.
+    /// Records that a child of the wrapper was reaped, in case it was the guard.
     pub(super) fn reaped(&mut self, child: Pid) {
         self.process.take_if(|process| *process == child);
     }
@@ -73,38 +80,45 @@ impl Guard {
 impl Drop for Guard {
     fn drop(&mut self) {
         if let Some(process) = self.process {
-            // Neither call fails for a child that was not reaped.
+            // Neither call can fail for a child that has not been reaped.
             let _ = kill_process(process, Signal::KILL);
             let _ = waitpid(Some(process), WaitOptions::empty());
         }
     }
 }
 
-/// The helper that is the guard.
+/// The entry point of the guard process.
 pub(super) fn guard(group: Pid) -> Result<u8, Failure> {
     let mut wrapper = UnixStream::from(io::stdin().as_fd().try_clone_to_owned()?);
     let mut kill_at = NEVER;
+
     loop {
-        // The clock is read first, so that a later instant that has arrived by then is not missed.
-        let left = clock::until(kill_at);
-        wrapper.set_read_timeout(Some(left.clamp(TICK, NAP)))?;
+        // Read the clock before the socket, so that an extension that has already arrived is never
+        // missed.
+        let remaining = clock::until(kill_at);
+        wrapper.set_read_timeout(Some(remaining.clamp(TICK, NAP)))?;
         let mut nanos = [0; 8];
         let read = wrapper.read_exact(&mut nanos).map_err(|error| error.kind());
+
         if group::has_ended(group) {
-            // Its id may be reused from now on.
+            // The group's id may be reused from now on, so it must not be signalled.
             return Ok(0);
         }
+
         match read {
             Ok(()) => kill_at = Instant::from_nanos(u64::from_ne_bytes(nanos)),
-            Err(ErrorKind::WouldBlock) if !left.is_zero() => {}
+            Err(ErrorKind::WouldBlock) if !remaining.is_zero() => {}
             Err(_) => break,
         }
     }
-    // The wrapper finds this byte when it sees the group's end. An error means that it has died.
+
+    // Report the kill first, so that the byte is there when the wrapper sees the group exit. An
+    // error means that the wrapper has died.
     let _ = wrapper.write(&[0]);
     group::signal(group, Signal::KILL);
-    let end = clock::now().saturating_add(DYING);
-    while !group::has_ended(group) && clock::now() < end {
+
+    let give_up_at = clock::now().saturating_add(DYING);
+    while !group::has_ended(group) && clock::now() < give_up_at {
         thread::sleep(TICK);
     }
     Ok(0)

@@ -1,7 +1,8 @@
-//! The lease and its deadline.
+//! Tracks the lease and its deadline.
 //!
-//! The sidecar renews the lease. The wrapper asks for the time that is left, and counts it from before the request, so
-//! that no delay can make the deadline too late. An event would not do, because its age is unknown.
+//! The sidecar renews the lease. The wrapper polls it for the remaining time, and counts that time
+//! from just before the request, so that a delay can only make the deadline earlier. Events from
+//! the stream cannot be used for this, because their age is unknown.
 
 use std::{thread, time::Duration};
 
@@ -14,10 +15,10 @@ use crate::{
     sidecar::Sidecar,
 };
 
-/// The longest wait for an answer about the lease.
+/// The maximum time to wait for the response to a request about the lease.
 pub(super) const TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The data of the event `granted`.
+/// The payload of the `granted` event.
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(super) struct Grant {
@@ -30,31 +31,34 @@ pub(super) struct Grant {
     waited_ms: u64,
 }
 
+/// A granted lease, with the wrapper's local view of its deadline.
 pub(super) struct Lease<'a> {
     sidecar: &'a Sidecar<'a>,
     grant: Grant,
     ttl: Duration,
     deadline: Instant,
-    /// When the last call for the deadline ended.
+    /// When the last refresh of the deadline finished, whether or not it succeeded.
     refreshed: Instant,
 }
 
 impl<'a> Lease<'a> {
-    /// `asked` is the instant before the acquire was sent.
-    pub(super) fn new(sidecar: &'a Sidecar<'a>, grant: Grant, asked: Instant) -> Self {
-        let granted = asked.saturating_add(Duration::from_millis(grant.waited_ms));
-        let left = Duration::from_millis(grant.expires_in_ms);
+    /// `sent_at` is the instant just before the acquire request was sent.
+    pub(super) fn new(sidecar: &'a Sidecar<'a>, grant: Grant, sent_at: Instant) -> Self {
+        let granted_at = sent_at.saturating_add(Duration::from_millis(grant.waited_ms));
+        let remaining = Duration::from_millis(grant.expires_in_ms);
+
         Self {
             sidecar,
-            // A grant has half of its ttl left, unless `maxHold` is shorter. The command must start in that case too.
-            ttl: Duration::from_millis(grant.ttl_ms).min(left.saturating_mul(2)),
-            deadline: granted.saturating_add(left),
-            refreshed: granted,
+            // A new grant has at least half of its ttl left, unless `maxHold` is shorter. Cap the
+            // ttl in that case, or TERM could be due before the command starts.
+            ttl: Duration::from_millis(grant.ttl_ms).min(remaining.saturating_mul(2)),
+            deadline: granted_at.saturating_add(remaining),
+            refreshed: granted_at,
             grant,
         }
     }
 
-    /// The variables of the command.
+    /// Returns the environment variables for the command.
     pub(super) fn variables(&self) -> [(&'static str, String); 4] {
         [
             ("PAWL_FENCING_TOKEN", self.grant.fencing_token.to_string()),
@@ -64,68 +68,78 @@ impl<'a> Lease<'a> {
         ]
     }
 
-    /// When the command gets TERM. Two thirds of the ttl are left at a renewal, so the sidecar has retried for one third.
+    /// Returns when the command gets TERM. A renewal is due when two thirds of the ttl remain, so
+    /// by this time the sidecar has been retrying for one third.
     fn term_at(&self) -> Instant {
         self.deadline.saturating_sub(self.ttl / 3)
     }
 
-    /// Whether TERM is due, and a last refresh has not moved it.
+    /// Returns whether TERM is due, even after a final refresh.
     pub(super) fn is_ending(&self) -> bool {
         self.refreshed >= self.term_at()
     }
 
-    /// When the command gets KILL.
+    /// Returns when the command gets KILL.
     pub(super) fn kill_at(&self) -> Instant {
         self.deadline.saturating_sub(self.ttl / 10)
     }
 
-    /// When to call [`Lease::refresh`]: regularly, and a last time before TERM.
+    /// Returns when to call [`Self::refresh`] next: at regular intervals, and one final time before
+    /// TERM.
     pub(super) fn refresh_at(&self) -> Instant {
         self.refreshed
             .saturating_add(self.ttl / 10)
             .min(self.term_at())
     }
 
-    /// How long [`Lease::refresh`] may block the wrapper while the command runs.
+    /// Returns how long [`Self::refresh`] may block the wrapper while the command is running.
     pub(super) fn patience(&self) -> Duration {
-        let patience = (self.ttl / 20).min(clock::until(self.kill_at()));
-        patience.clamp(Duration::from_millis(1), TIMEOUT)
+        let timeout = (self.ttl / 20).min(clock::until(self.kill_at()));
+        timeout.clamp(Duration::from_millis(1), TIMEOUT)
     }
 
-    /// Asks for the deadline. A failure leaves it as it is: the stream reports a loss.
+    /// Fetches the current deadline from the sidecar. If that fails, the deadline is unchanged. A
+    /// loss is reported through the event stream instead.
     pub(super) fn refresh(&mut self, timeout: Duration) {
-        let asked = clock::now();
-        let answer = self.sidecar.call("GET", &self.path(), "", timeout);
-        if let Some(left) = answer.ok().and_then(|state| state["expiresInMs"].as_u64()) {
-            let deadline = asked.saturating_add(Duration::from_millis(left));
+        let sent_at = clock::now();
+        let response = self.sidecar.call("GET", &self.path(), "", timeout);
+
+        if let Some(remaining_ms) = response
+            .ok()
+            .and_then(|state| state["expiresInMs"].as_u64())
+        {
+            let deadline = sent_at.saturating_add(Duration::from_millis(remaining_ms));
             self.deadline = self.deadline.max(deadline);
         }
         self.refreshed = clock::now();
     }
 
-    /// Whether the sidecar answers a call about the lease within [`Lease::patience`].
+    /// Returns whether the sidecar responds to a request about the lease within
+    /// [`Self::refresh_timeout`].
     pub(super) fn sidecar_answers(&self) -> bool {
-        let answer = self.sidecar.call("GET", &self.path(), "", self.patience());
-        matches!(answer, Ok(_) | Err(Failure::Lost(_)))
+        let response = self.sidecar.call("GET", &self.path(), "", self.patience());
+        matches!(response, Ok(_) | Err(Failure::Lost(_)))
     }
 
-    /// Notes that another owner may hold the key already.
+    /// Moves the deadline into the past, because another owner may already hold the key.
     pub(super) fn expire(&mut self) {
         self.deadline = Instant::default();
     }
 
-    /// Releases the lease after the command has ended. Fails unless the lease is known to have lasted until then.
+    /// Releases the lease after the command has exited. Fails unless the lease is known to have
+    /// been valid until then.
     pub(super) fn release(self) -> Result<(), Failure> {
-        let is_in_time = clock::now() < self.deadline;
+        let is_before_deadline = clock::now() < self.deadline;
         match self.sidecar.call("DELETE", &self.path(), "", TIMEOUT) {
             Ok(_) => Ok(()),
             Err(lost @ Failure::Lost(_)) => Err(lost),
-            Err(_) if is_in_time => Ok(()),
+            Err(_) if is_before_deadline => Ok(()),
             Err(failure) => Err(Failure::Lost(failure.to_string())),
         }
     }
 
-    /// Releases the lease and marks its run as done. Repeats the call until its outcome is known, or the deadline has passed.
+    /// Releases the lease, and marks the run as done. Retries until the outcome is known or the
+    /// deadline has passed.
     pub(super) fn mark(self) -> Result<(), Failure> {
         let path = format!("{}?done=true", self.path());
         loop {

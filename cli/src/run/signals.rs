@@ -1,4 +1,4 @@
-//! The signals that the wrapper catches.
+//! Catches the signals that are sent to the wrapper.
 
 use std::{cell::Cell, fs, sync::mpsc::Receiver, thread};
 
@@ -8,7 +8,8 @@ use signal_hook::{iterator::Handle, low_level::emulate_default_handler};
 use super::feed;
 use crate::failure::{Failure, code_of_signal};
 
-/// The signals that the command gets. PID 1 would ignore them without a handler.
+/// The signals that are forwarded to the command. As PID 1, the wrapper would ignore them if it had
+/// no handler.
 const FORWARDED: [Signal; 9] = [
     Signal::HUP,
     Signal::INT,
@@ -21,46 +22,50 @@ const FORWARDED: [Signal; 9] = [
     Signal::TSTP,
 ];
 
-/// The signals that have arrived.
+/// The signals that have been caught and not yet handled.
 pub(super) struct Signals {
     received: Receiver<i32>,
     handle: Handle,
-    /// The last signal that asked the program to end.
+    /// The last signal that asked the program to terminate.
     ending: Cell<Option<Signal>>,
 }
 
-/// Catches signals while `work` runs, which returns the exit code. Each signal unparks the calling thread, and so does
-/// each change of a child's state.
+/// Runs `work` with signal handlers installed, and returns its exit code. The calling thread is
+/// unparked for each signal, and whenever a child changes its state.
 pub(super) fn catch(work: impl FnOnce(&Signals) -> Result<u8, Failure>) -> Result<u8, Failure> {
-    // A handler would undo `nohup` for the command, because `exec` resets it to the default.
+    // Leave ignored signals alone. `exec` resets a handler to the default action, so installing one
+    // would undo `nohup` for the command.
     let ignored = ignored().unwrap_or_default();
     let forwarded = FORWARDED.into_iter().map(Signal::as_raw);
     let caught = forwarded.filter(|signal| ignored & (1 << (signal - 1)) == 0);
     let mut source = signal_hook::iterator::Signals::new(caught.chain([Signal::CHILD.as_raw()]))?;
     let handle = source.handle();
+
     thread::scope(|scope| {
         let signals = Signals {
             received: feed(scope, source.forever())?,
             handle,
             ending: Cell::new(None),
         };
-        let done = work(&signals);
-        // A script goes on after Ctrl-C unless its child died of the signal. PID 1 cannot.
-        let (int, code) = (
-            Signal::INT.as_raw(),
-            done.as_ref().map_or_else(Failure::code, |code| *code),
-        );
+        let result = work(&signals);
+
+        // A calling script continues after Ctrl-C unless its child was killed by SIGINT, so raise
+        // the signal again. PID 1 cannot be killed that way.
+        let sigint = Signal::INT.as_raw();
+        let code = result.as_ref().map_or_else(Failure::code, |code| *code);
         if signals.ending.get() == Some(Signal::INT)
-            && code == code_of_signal(int)
+            && code == code_of_signal(sigint)
             && !getpid().is_init()
         {
-            emulate_default_handler(int)?;
+            emulate_default_handler(sigint)?;
         }
-        done
+
+        result
     })
 }
 
-/// The mask of ignored signals. `sigaction` would need unsafe code.
+/// Returns the bit mask of ignored signals. It is read from `/proc`, because `sigaction` would
+/// require unsafe code.
 fn ignored() -> Option<u64> {
     let status = fs::read_to_string("/proc/self/status").ok()?;
     let mask = status
@@ -70,10 +75,11 @@ fn ignored() -> Option<u64> {
 }
 
 impl Signals {
-    /// Takes the next signal that is meant for the command.
+    /// Returns the next pending signal that is meant for the command, without blocking.
     pub(super) fn take(&self) -> Option<Signal> {
         let mut received = self.received.try_iter().filter_map(Signal::from_named_raw);
         let signal = received.find(|signal| *signal != Signal::CHILD)?;
+
         if matches!(signal, Signal::INT | Signal::QUIT | Signal::TERM) {
             self.ending.set(Some(signal));
         }

@@ -1,4 +1,4 @@
-//! The wrapper's work while it holds the lease.
+//! Supervises the command while the wrapper holds the lease.
 
 use std::thread;
 
@@ -17,6 +17,7 @@ use crate::{
     failure::Failure,
 };
 
+// Reasons for losing the lock, as they are shown to the user.
 const NOT_RENEWED: &str = "it was not renewed in time, because the sidecar or its backend does not answer, or `maxHold` is reached";
 const PAUSED: &str = "pawl was stopped or blocked until the deadline";
 
@@ -25,20 +26,22 @@ struct Supervisor<'a> {
     group: Group,
     terminal: Terminal,
     state: State,
-    /// Why the command is being ended. It has got TERM or KILL.
+    /// Why the lock is considered lost. Once this is set, the command has been sent TERM or KILL,
+    /// or is about to get KILL.
     loss: Option<String>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum State {
-    /// The command's process has not stopped itself yet, as it does before `exec`.
+    /// The command's process has not yet stopped itself, which it does just before `exec`.
     Starting,
-    /// The group is stopped, and may continue if the lease is still held.
+    /// The group is stopped, and may be continued if the lease is still valid.
     Stopped,
     Running,
 }
 
-/// Runs the command until its process group has ended, and releases the lease, with the mark of `--once`. Returns the command's exit code.
+/// Runs the command until its whole process group has exited, and then releases the lease. With
+/// `--once`, a successful run is also marked as done. Returns the command's exit code.
 pub(super) fn supervise(
     run: &Run,
     lease: Lease<'_>,
@@ -53,26 +56,32 @@ pub(super) fn supervise(
         state: State::Starting,
         loss: None,
     };
+
     let code = supervisor.run(stream, signals)?;
     supervisor.terminal.take_back();
-    let by_guard = supervisor.group.guard.has_killed().then(|| PAUSED.into());
-    if let Some(loss) = supervisor.loss.or(by_guard) {
+
+    let guard_loss = supervisor.group.guard.has_killed().then(|| PAUSED.into());
+    if let Some(loss) = supervisor.loss.or(guard_loss) {
         return Err(Failure::Lost(loss));
     }
+
     let is_done = run.once && code == 0;
     if is_done && !signals.was_asked_to_end() {
         return supervisor.lease.mark().map(|()| code);
     }
+
     supervisor.lease.release()?;
     if is_done {
-        // Many programs stop early at such a signal, and still exit with 0.
+        // Many programs exit with 0 even if a signal made them stop early.
         return Err(Failure::Unmarked("a signal asked it to end".into()));
     }
     Ok(code)
 }
 
 impl Supervisor<'_> {
-    /// Writes no message, because a full pipe or a terminal could block the wrapper.
+    /// Runs the event loop until the process group has exited, and returns the command's exit code.
+    ///
+    /// It must not print anything, because a full pipe or a terminal could block the wrapper.
     fn run(&mut self, stream: &Stream<'_>, signals: &Signals) -> Result<u8, Failure> {
         loop {
             if let Some(signal) = self.group.reap() {
@@ -81,7 +90,9 @@ impl Supervisor<'_> {
             if let Some(code) = self.group.exit_code() {
                 return Ok(code);
             }
-            // A forwarded TSTP must not be mistaken for the stop before `exec`.
+
+            // Hold back signals until the command has started, so that a forwarded TSTP is not
+            // mistaken for its stop before `exec`.
             while self.state != State::Starting
                 && let Some(signal) = signals.take()
             {
@@ -91,15 +102,17 @@ impl Supervisor<'_> {
                 self.receive(event);
             }
             self.enforce();
-            let next = match self.loss {
+
+            let next_wakeup = match self.loss {
                 None => clock::until(self.lease.refresh_at()),
                 Some(_) if clock::now() < self.lease.kill_at() => {
                     clock::until(self.lease.kill_at())
                 }
                 Some(_) => NAP,
             };
-            // No signal reports the end of a group's process whose parent is outside of the group.
-            thread::park_timeout(next.min(NAP));
+            // Always poll, because no SIGCHLD arrives for a member of the group whose parent is
+            // some other process.
+            thread::park_timeout(next_wakeup.min(NAP));
         }
     }
 
@@ -113,7 +126,8 @@ impl Supervisor<'_> {
             }
             Event::Failed(_) => {
                 self.terminate("the sidecar closed the connection");
-                // A sidecar that runs releases the lease with the stream. Otherwise the backend keeps the key until the deadline.
+                // If the sidecar is still running, it released the lease when the stream closed.
+                // Otherwise the backend keeps the key locked until the deadline.
                 if self.lease.sidecar_answers() {
                     self.lease.expire();
                 }
@@ -122,7 +136,8 @@ impl Supervisor<'_> {
         }
     }
 
-    /// Follows the deadline. This is the only place that lets the command start or continue.
+    /// Refreshes the deadline if that is due, and sends TERM or KILL as it approaches. This is the
+    /// only place that lets the command start or continue.
     fn enforce(&mut self) {
         if self.loss.is_none() && clock::now() >= self.lease.refresh_at() {
             if self.state != State::Running {
@@ -131,7 +146,9 @@ impl Supervisor<'_> {
                 self.lease.refresh(self.lease.patience());
             }
         }
-        // The guard knows the deadline before the command continues, so the wrapper may be paused at any line.
+
+        // Tell the guard the deadline before continuing the command, so that it is safe for the
+        // wrapper to be paused at any point.
         self.group.guard.kill_at(Some(self.lease.kill_at()));
         if clock::now() >= self.lease.kill_at() {
             self.group.signal(Signal::KILL);
@@ -139,47 +156,56 @@ impl Supervisor<'_> {
         } else if self.lease.is_ending() {
             self.terminate(NOT_RENEWED);
         }
+
         if self.state == State::Stopped {
             self.state = State::Running;
             self.group.signal(Signal::CONT);
         }
     }
 
+    /// Records the first loss of the lock, and asks the command to exit.
     fn terminate(&mut self, reason: &str) {
         if self.loss.is_none() {
             self.loss = Some(reason.into());
-            // A command whose time is over gets only KILL, so that no handler of it runs.
+            // If it is already time for KILL, skip TERM so that none of the command's signal
+            // handlers run.
             if clock::now() < self.lease.kill_at() {
                 self.group.signal(Signal::TERM);
             }
         }
     }
 
-    /// Handles a stop of the command, so that a shell sees wrapper and command as one job.
+    /// Handles the command being stopped by `signal`, in such a way that a shell sees the wrapper
+    /// and the command as one job.
     fn stopped(&mut self, signal: Signal) -> Result<(), Failure> {
         match signal {
             Signal::STOP if self.state == State::Starting => {}
-            // The sender of this signal continues the command.
+            // Whoever sent this signal is responsible for continuing the command.
             Signal::STOP => return Ok(()),
             Signal::TTIN | Signal::TTOU if self.terminal.lend() => {}
             _ => self.suspend(signal != Signal::TSTP || self.terminal.is_lent())?,
         }
+
         self.state = State::Stopped;
         Ok(())
     }
 
-    /// Stops the wrapper until its shell continues it. The sidecar renews the lease meanwhile.
+    /// Stops the wrapper until its shell continues it. The sidecar keeps renewing the lease in the
+    /// meantime.
     fn suspend(&mut self, is_from_terminal: bool) -> Result<(), Failure> {
-        // Other processes of the group may have ignored the first signal.
+        // Other processes in the group may have ignored the signal that stopped the command.
         self.group.signal(Signal::STOP);
         self.group.guard.kill_at(None);
+
         if is_from_terminal {
-            // The terminal would have stopped the rest of the job too.
+            // Stop the rest of the job too, as the terminal would have done.
             kill_current_process_group(terminal::SUSPEND)?;
         } else {
             kill_process(getpid(), terminal::SUSPEND)?;
         }
-        // Without a shell the signal is discarded, and a command that reads the terminal stops again at once.
+
+        // Without a shell the signal is discarded, and a command that reads from the terminal
+        // immediately stops again. Sleep so that this does not become a busy loop.
         thread::sleep(NAP);
         Ok(())
     }

@@ -1,7 +1,8 @@
-//! The controlling terminal.
+//! Shares the controlling terminal with the command.
 //!
-//! The command's group starts in the background, so the rest of a pipeline or a script keeps the terminal, and the wrapper
-//! forwards Ctrl-C. A command that uses the terminal is stopped by the system, and the wrapper then lends it.
+//! The command's group starts in the background. That way the rest of a pipeline or script keeps
+//! the terminal, and the wrapper forwards Ctrl-C. If the command tries to use the terminal, the
+//! kernel stops it, and the wrapper then lends it the terminal.
 
 use std::{fs::File, process::Command};
 
@@ -13,8 +14,8 @@ use rustix::{
 use super::helper;
 use crate::failure::Failure;
 
-/// The signal that the wrapper stops itself with. It catches TSTP; and the system discards this one, unlike STOP, if no
-/// shell could continue the job.
+/// The signal with which the wrapper stops itself. TSTP would not work, because the wrapper catches
+/// it. Unlike STOP, this signal is discarded if there is no shell to continue the job.
 pub(super) const SUSPEND: Signal = Signal::TTIN;
 
 const PATH: &str = "/dev/tty";
@@ -31,7 +32,8 @@ impl Terminal {
         Self { file, command }
     }
 
-    /// Gives the terminal to the command. Fails if the job is in the background.
+    /// Moves the command's group to the foreground. Returns `false` if that fails, for example
+    /// because the whole job is in the background.
     pub(super) fn lend(&self) -> bool {
         self.file.as_ref().is_some_and(|file| {
             tcgetpgrp(file).is_ok_and(|group| group == getpgrp())
@@ -45,11 +47,13 @@ impl Terminal {
             .is_some_and(|file| tcgetpgrp(file) == Ok(self.command))
     }
 
-    /// Returns the terminal to the wrapper's group, because a script that called it may need it.
+    /// Moves the wrapper's group back to the foreground, because the calling script may need the
+    /// terminal.
     pub(super) fn take_back(&self) {
         if self.is_lent() {
-            // Only a process that ignores TTOU can do this from the background, and ignoring it needs unsafe code or a
-            // shell. An error means that there is no shell, and so no script.
+            // A background process can only do this if it ignores TTOU, which takes either unsafe
+            // code or a shell. An error means that there is no shell, and then there is no calling
+            // script either.
             let _ = Command::new("/bin/sh")
                 .args(["-c", "trap '' TTOU; exec \"$@\"", "sh"])
                 .arg(helper::program())
@@ -59,7 +63,7 @@ impl Terminal {
     }
 }
 
-/// The helper that puts a group into the foreground.
+/// The entry point of the helper that moves a process group to the foreground.
 pub(super) fn foreground(group: Pid) -> Result<u8, Failure> {
     tcsetpgrp(File::open(PATH)?, group)?;
     Ok(0)

@@ -1,4 +1,4 @@
-//! Waiting for the lease.
+//! Requests the lease, and waits until it is granted.
 
 use std::{thread, time::Duration};
 
@@ -20,21 +20,26 @@ use crate::{
     sidecar::{Retries, SILENCE, Sidecar, Socket},
 };
 
+/// How often a progress message is printed while waiting.
 const REPORT_EVERY: Duration = Duration::from_secs(10);
-/// How long the question for the holder may delay a grant or a signal.
+/// The timeout for looking up the current holder. The lookup delays the handling of a grant or a
+/// signal by up to this long.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(1);
-/// The pause between two terms, in case that each is lost at once.
+/// The delay between two terms, which prevents a busy loop if each lease is lost immediately.
 const BETWEEN_TERMS: Duration = Duration::from_millis(100);
-/// How often a holder that seems dead is waited for: for its ttl, and for the lock delay. A wrong clock makes a live one seem dead.
+/// How many times to wait for a holder that appears to be dead: once for its ttl, and once for the
+/// lock delay. There has to be a limit, because a wrong clock can make a live holder appear dead.
 const OVERDUE_WAITS: u8 = 2;
 
+/// Acquires the lease, including all retries and progress messages.
 pub(super) struct Waiter<'a> {
     run: &'a Run,
     sidecar: &'a Sidecar<'a>,
     signals: &'a Signals,
     retries: Retries,
-    /// When the key counts as busy; `None` for never.
+    /// When to give up and report the key as busy, or `None` to wait indefinitely.
     give_up_at: Option<Instant>,
+    /// When the next progress message is due.
     report_at: Instant,
     overdue_waits: u8,
 }
@@ -53,7 +58,7 @@ impl<'a> Waiter<'a> {
         }
     }
 
-    /// Sends the acquire. Returns its connection, and the instant before the request.
+    /// Sends the acquire request. Returns its connection, and the instant just before it was sent.
     pub(super) fn ask(&self) -> Result<(Socket, Instant), Failure> {
         let Self { run, sidecar, .. } = self;
         let wait = self.give_up_at.map(clock::until);
@@ -63,19 +68,22 @@ impl<'a> Waiter<'a> {
             "owner": run.owner.as_ref().map(Owner::as_str),
             "ttl": run.ttl.map(duration::format),
             "renew": "auto",
-            // The key stays closed until the deadline. A shorter notice would count from an instant that a paused
-            // wrapper does not know.
+            // Ask for the longest notice, so that the key stays closed until the deadline. A
+            // shorter notice would count from an instant that a paused wrapper cannot know.
             "notice": duration::format(Ttl::MAX.as_duration()),
-            // The sidecar closes a stream that is full, and the command does not read it.
+            // The sidecar closes a stream whose buffer is full, and the command never reads from
+            // it. So ask for no events between the grant and the final one.
             "events": "last",
         });
-        for (field, time) in [("keep", run.keep), ("minHold", run.min_hold)] {
-            if let Some(time) = time {
-                body[field] = duration::format(time).into();
+        for (field, value) in [("keep", run.keep), ("minHold", run.min_hold)] {
+            if let Some(value) = value {
+                body[field] = duration::format(value).into();
             }
         }
+
         let collection = if run.once { "once" } else { "locks" };
-        let (path, asked) = (sidecar.key_path(collection, &run.key), clock::now());
+        let path = sidecar.key_path(collection, &run.key);
+        let sent_at = clock::now();
         let socket = sidecar.send(
             "POST",
             &path,
@@ -83,29 +91,29 @@ impl<'a> Waiter<'a> {
             &body.to_string(),
             SILENCE,
         )?;
-        Ok((socket, asked))
+        Ok((socket, sent_at))
     }
 
-    /// Waits for the answer to [`Waiter::ask`].
+    /// Waits for the response to [`LeaseWaiter::send_acquire`].
     pub(super) fn wait(
         &mut self,
         stream: &Stream<'_>,
-        asked: Instant,
+        sent_at: Instant,
     ) -> Result<Lease<'a>, Failure> {
-        let mut place = None;
+        let mut queue_position = None;
         loop {
             self.handle_signals()?;
-            match (stream.take(), place) {
+            match (stream.take(), queue_position) {
                 (Some(Event::Granted(grant)), _) => {
-                    return Ok(Lease::new(self.sidecar, grant, asked));
+                    return Ok(Lease::new(self.sidecar, grant, sent_at));
                 }
                 (Some(Event::Failed(failure)), _) => return Err(failure),
                 (Some(Event::Lost { detail, .. }), _) => return Err(Failure::Lost(detail)),
                 (Some(Event::Queued { position }), _) => {
                     self.retries.reset();
-                    place = Some(position);
+                    queue_position = Some(position);
                 }
-                (None, Some(place)) if self.is_report_due() => self.report_place(place),
+                (None, Some(position)) if self.is_report_due() => self.report_place(position),
                 (None, Some(_)) if !self.run.quiet => {
                     thread::park_timeout(clock::until(self.report_at));
                 }
@@ -114,10 +122,10 @@ impl<'a> Waiter<'a> {
         }
     }
 
-    /// Pauses before the next try. Returns the failure if there is none.
+    /// Sleeps until the next retry. Returns the error instead if it should not be retried.
     pub(super) fn pause(&mut self, failure: Failure) -> Result<(), Failure> {
-        // A sidecar takes over from a dead holder only after it has observed it for a ttl. A job whose sidecar is new in
-        // each run would never get the key without this wait.
+        // A sidecar only takes over from a dead holder after observing it for a full ttl. Without
+        // this wait, a job that gets a new sidecar for each run would never get the key.
         if let Failure::Busy {
             free_in: Some(free_in),
             ..
@@ -126,36 +134,41 @@ impl<'a> Waiter<'a> {
         {
             self.overdue_waits += 1;
             self.retries.reset();
-            let time = duration::format(free_in);
+            let delay = duration::format(free_in);
             self.report(&format!(
-                "{failure}, but the holder seems dead: trying again in {time}"
+                "{failure}, but the holder seems dead: trying again in {delay}"
             ));
             return self.sleep(free_in);
         }
-        let line = format!("retrying: {failure}");
-        let pause = self.retries.pause(failure)?;
+
+        let message = format!("retrying: {failure}");
+        let delay = self.retries.pause(failure)?;
         if self.is_report_due() {
-            self.report(&line);
+            self.report(&message);
         }
-        self.sleep(pause)
+        self.sleep(delay)
     }
 
-    /// Prepares for the next term. The set-up has worked once, so an outage of any length is waited for.
+    /// Prepares for the next term after a loss. The configuration is now known to work, so from
+    /// here on an outage of any length is retried.
     pub(super) fn stand_by(&mut self) -> Result<(), Failure> {
         self.retries.limit = Duration::MAX;
         self.retries.reset();
         self.sleep(BETWEEN_TERMS)
     }
 
-    fn sleep(&self, pause: Duration) -> Result<(), Failure> {
-        let end = clock::now().saturating_add(pause);
-        while clock::now() < end {
+    /// Sleeps while continuing to handle signals.
+    fn sleep(&self, delay: Duration) -> Result<(), Failure> {
+        let wake_at = clock::now().saturating_add(delay);
+        while clock::now() < wake_at {
             self.handle_signals()?;
-            thread::park_timeout(clock::until(end));
+            thread::park_timeout(clock::until(wake_at));
         }
         Ok(())
     }
 
+    /// Handles the signals that arrive before the command starts. Returns an error for those that
+    /// ask the program to terminate.
     fn handle_signals(&self) -> Result<(), Failure> {
         while let Some(signal) = self.signals.take() {
             match signal {
@@ -166,7 +179,8 @@ impl<'a> Waiter<'a> {
                 _ => {}
             }
         }
-        // PID 1 inherits the orphans of its container.
+
+        // As PID 1, the wrapper inherits the container's orphans and has to reap them.
         while let Ok(Some(_)) = wait(WaitOptions::NOHANG) {}
         Ok(())
     }
@@ -175,14 +189,14 @@ impl<'a> Waiter<'a> {
         !self.run.quiet && clock::now() >= self.report_at
     }
 
-    fn report_place(&mut self, place: u64) {
+    fn report_place(&mut self, position: u64) {
         let path = self.sidecar.key_path("locks", &self.run.key);
         let state = self.sidecar.call("GET", &path, "", REPORT_TIMEOUT);
-        let state = state.map_or_else(
+        let holders = state.map_or_else(
             |failure| format!("the holder is unknown: {failure}"),
             |state| show::holders(&state),
         );
-        self.report(&format!("waiting at position {place}: {state}"));
+        self.report(&format!("waiting at position {position}: {holders}"));
     }
 
     fn report(&mut self, line: &str) {

@@ -1,4 +1,5 @@
-//! Jobs that a scheduler starts: on machines whose clocks differ, or each time beside a new sidecar.
+//! Scheduled jobs, which may run on machines whose clocks differ, or next to a new sidecar each
+//! time.
 
 use std::process::Command;
 
@@ -6,7 +7,7 @@ use rustix::process::{Signal, kill_process};
 
 use crate::support::{PAWL, Process, Site, WORK, children, etcd, redis, until};
 
-/// A site whose sidecar has a wall clock that is ahead.
+/// A fixture whose sidecar runs with a wall clock that is `ahead_minutes` fast.
 struct Replica {
     site: Site,
     ahead_minutes: usize,
@@ -22,11 +23,13 @@ impl Replica {
             ahead_minutes,
             faketime,
         };
+
         replica.faketime.prints("the backend is ready");
         replica
     }
 
-    /// Starts the job as this replica's cron does when the true time is `minute` past noon.
+    /// Starts the job as this replica's cron would when the true time is `minute` minutes past
+    /// noon.
     fn fire(&self, minute: usize, line: &str) -> Process {
         let time = format!("@2027-01-31 12:{:02}:00", minute + self.ahead_minutes);
         let args = [PAWL, "run", "--once", "report/{minute}", "-c", line];
@@ -36,7 +39,8 @@ impl Replica {
 
 impl Drop for Replica {
     fn drop(&mut self) {
-        // `faketime` forwards no signal, and removes its shared memory when its child has ended.
+        // Kill the sidecar rather than `faketime`, which forwards no signals and only removes its
+        // shared memory after its child has exited.
         for sidecar in children(self.faketime.id()) {
             let _ = kill_process(sidecar, Signal::KILL);
         }
@@ -44,7 +48,7 @@ impl Drop for Replica {
     }
 }
 
-/// Runs its further arguments with another wall clock.
+/// Builds a `faketime` command, which runs the arguments appended to it with a fake wall clock.
 fn faketime(site: &Site, time: &str) -> Command {
     let mut command = site.command("faketime");
     command
@@ -65,16 +69,19 @@ fn the_key_names_the_time_in_utc() {
         "printenv",
         "PAWL_KEY",
     ];
-    // This zone is five hours behind UTC.
+
+    // EST5 is five hours behind UTC.
     let mut command = faketime(&site, "@2027-01-31 22:07:00");
     let key = Process::start(command.env("TZ", "EST5").args(args)).exits(0);
+
     assert_eq!(key, "2027-02-01/2027-02-01T03Z/2027-02-01T03:07Z/{42}\n");
 }
 
 fn three_replicas_run_each_occurrence_once(backend: &str) {
     let replicas = [0, 2, 4].map(|ahead| Replica::new(backend, ahead));
-    let log = &replicas[0].site;
-    let line = format!("echo $PAWL_KEY >> {}", log.path("runs").display());
+    let log_dir = &replicas[0].site;
+    let line = format!("echo $PAWL_KEY >> {}", log_dir.path("runs").display());
+
     for minute in 0..6 {
         for mut job in replicas
             .each_ref()
@@ -83,7 +90,8 @@ fn three_replicas_run_each_occurrence_once(backend: &str) {
             job.exits(0);
         }
     }
-    let runs = log.read("runs");
+
+    let runs = log_dir.read("runs");
     let mut runs: Vec<&str> = runs.lines().collect();
     runs.sort_unstable();
     let occurrences = (0..10).map(|minute| format!("report/2027-01-31T12:0{minute}Z"));
@@ -102,7 +110,8 @@ fn three_replicas_whose_clocks_differ_run_each_occurrence_once_on_etcd() {
     three_replicas_run_each_occurrence_once(&backend);
 }
 
-/// Runs `pawl run ARGS` beside a sidecar that ends with it, as in a pod of a `CronJob`. Returns the output.
+/// Runs `pawl run ARGS` next to a sidecar that only lives for this run, as in the pod of a
+/// `CronJob`. Asserts the exit code, and returns the output.
 fn pod(spec: &str, args: &str, code: i32) -> String {
     let site = Site::new(spec);
     let _sidecar = site.sidecar(&[]);
@@ -115,14 +124,18 @@ fn a_try_beside_a_new_sidecar_is_refused_by_a_live_holder_and_takes_over_from_a_
     let spec = format!("{backend}, lease: {{ttl: 2s, lockDelay: 200ms}}");
     let site = Site::new(&spec);
     let sidecar = site.sidecar(&[]);
-    let _renewed = site.hold("--owner ann k", "");
+    let _holder = site.hold("--owner ann k", "");
+
     until("only renewals keep the key", || {
         site.who()["heldForMs"].as_u64() > Some(2_300)
     });
     assert_eq!(pod(&spec, "-n k", 75), "pawl: the key k is held by ann\n");
-    let _new = site.run("new", &format!("echo > started; {WORK}"));
+
+    // Acquire a second key just before the sidecar is killed, to cover a fresh hold too.
+    let _recent_holder = site.run("new", &format!("echo > started; {WORK}"));
     site.line("started");
     drop(sidecar);
+
     for args in ["-n -E 0 k", "-w 10ms -E 0 new"] {
         until("a job runs", || pod(&spec, args, 0).ends_with("ran\n"));
     }
@@ -131,11 +144,14 @@ fn a_try_beside_a_new_sidecar_is_refused_by_a_live_holder_and_takes_over_from_a_
 #[test]
 fn a_wrong_clock_does_not_make_a_live_holder_seem_dead() {
     let (_etcd, backend) = etcd();
-    let (site, ahead) = (Site::new(&backend), Replica::new(&backend, 2));
+    let site = Site::new(&backend);
+    let skewed = Replica::new(&backend, 2);
     let _sidecar = site.sidecar(&[]);
     let (mut holder, _) = site.hold("--ttl 2s k", "");
-    let output = ahead.site.run("-n k", "true").exits(75);
+
+    let output = skewed.site.run("-n k", "true").exits(75);
     assert!(!output.contains("seems dead"), "{output}");
+
     site.touch("go");
     holder.exits(0);
 }
@@ -145,8 +161,10 @@ fn a_key_in_its_min_hold_does_not_seem_dead() {
     let (_etcd, backend) = etcd();
     let sites = [Site::new(&backend), Site::new(&backend)];
     let _sidecars = sites.each_ref().map(|site| site.sidecar(&[]));
-    // The rest is shorter than the time since the grant.
+
+    // After this, the remaining minHold is shorter than the time since the grant.
     sites[0].run("--min-hold 3s k", "sleep 1.6").exits(0);
+
     let output = sites[1].run("-n -E 0 k", "true").exits(0);
     assert!(!output.contains("seems dead"), "{output}");
 }

@@ -1,4 +1,4 @@
-//! The real `pawl` against real sidecars.
+//! Integration tests that run the `pawl` binary against real sidecars.
 
 #![allow(clippy::unwrap_used, clippy::panic, reason = "tests")]
 

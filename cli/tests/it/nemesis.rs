@@ -1,5 +1,8 @@
-//! Kills wrappers, commands and sidecars at random. The kernel is the judge: each command locks a file, and notes if it
-//! finds it locked. A command never ends by itself and ignores TERM, and its successors wait already.
+//! Kills wrappers, commands and sidecars at random, and checks that two commands never overlap.
+//!
+//! The kernel does the checking: each command takes a file lock, and records an overlap if the file
+//! is already locked. To make overlaps likely, commands never exit on their own and ignore TERM,
+//! and their successors are already waiting.
 
 use std::{thread, time::Duration};
 
@@ -10,18 +13,20 @@ use crate::support::{Process, Site, children, etcd, eventually, pid, redis};
 
 const WRAPPERS: usize = 3;
 
+/// Which processes to kill.
 #[derive(Clone, Copy, Debug)]
 enum Fault {
     Wrapper,
     WrapperAndGuard,
     Command,
     Sidecar,
-    /// All of them, as when a pod is deleted by force.
+    /// The wrapper, the guard and the sidecar, as when a pod is force-deleted.
     Pod,
-    /// The wrapper is stopped, so that it cannot react to the end of its sidecar.
+    /// The sidecar, after stopping the wrapper so that it cannot react.
     SidecarOfStoppedWrapper,
 }
 
+/// The faults to draw from. Those that are listed twice are twice as likely.
 const FAULTS: [Fault; 8] = [
     Fault::Wrapper,
     Fault::Wrapper,
@@ -33,78 +38,90 @@ const FAULTS: [Fault; 8] = [
     Fault::SidecarOfStoppedWrapper,
 ];
 
-/// Plays `rounds` faults against the holder of one key, which wrappers at two sidecars want.
+/// Injects `rounds` faults, each against the current holder of a key that wrappers on two sidecars
+/// compete for.
 fn play(backend: &str, key: usize, rounds: usize) {
     let sites = [Site::new(backend), Site::new(backend)];
     let mut sidecars = sites.each_ref().map(|site| Some(site.sidecar(&[])));
-    let judge = &sites[0];
+    let log_dir = &sites[0];
     let line = format!(
         "trap '' TERM; cd {}; exec 9> running; flock -n 9 || echo $$ >> overlaps
          echo $$ $PPID $PAWL_FENCING_TOKEN >> starts; exec sleep 60",
-        judge.path("").display()
+        log_dir.path("").display()
     );
-    let start = |at: usize| sites[at % 2].run(&format!("--ttl 1s --connect 1m {key}"), &line);
+
+    let start = |index: usize| sites[index % 2].run(&format!("--ttl 1s --connect 1m {key}"), &line);
     let mut wrappers: Vec<Process> = (0..WRAPPERS).map(start).collect();
-    let (mut played, mut newest) = (Vec::new(), 0_u64);
+
+    let mut injected = Vec::new();
+    let mut newest_token = 0_u64;
     for round in 0.. {
-        let started = eventually("the next command starts", || {
-            for (at, wrapper) in wrappers.iter_mut().enumerate() {
+        let start_record = eventually("the next command starts", || {
+            for (index, wrapper) in wrappers.iter_mut().enumerate() {
                 if wrapper.child.try_wait().unwrap().is_some() {
-                    *wrapper = start(at);
+                    *wrapper = start(index);
                 }
             }
-            judge.read("starts").lines().nth(round).map(String::from)
+            log_dir.read("starts").lines().nth(round).map(String::from)
         });
+
         assert_eq!(
-            judge.read("overlaps"),
+            log_dir.read("overlaps"),
             "",
-            "two commands ran at once after {played:?}"
+            "two commands ran at once after {injected:?}"
         );
-        let words: Vec<&str> = started.split(' ').collect();
-        let (command, token) = (pid(words[0]), words[2].parse().unwrap());
-        assert!(std::mem::replace(&mut newest, token) < token, "{played:?}");
-        if played.len() == rounds {
+        let fields: Vec<&str> = start_record.split(' ').collect();
+        let command = pid(fields[0]);
+        let token = fields[2].parse().unwrap();
+        assert!(
+            std::mem::replace(&mut newest_token, token) < token,
+            "{injected:?}"
+        );
+        if injected.len() == rounds {
             break;
         }
-        // The stopped wrapper of the last round continues, and now and then a waiter is killed.
+
+        // Continue any wrapper that the last round stopped, and occasionally kill a waiter.
         let holder = wrappers
             .iter()
-            .position(|wrapper| wrapper.id() == pid(words[1]));
-        for (at, wrapper) in wrappers.iter().enumerate() {
-            let is_victim = Some(at) != holder && random_range(0..8) == 0;
+            .position(|wrapper| wrapper.id() == pid(fields[1]));
+        for (index, wrapper) in wrappers.iter().enumerate() {
+            let is_victim = Some(index) != holder && random_range(0..8) == 0;
             wrapper.signal(if is_victim {
                 Signal::KILL
             } else {
                 Signal::CONT
             });
         }
-        // A stall of the machine may have cost the holder its lock.
-        let Some(at) = holder else { continue };
+
+        // The holder may already have lost its lock if the machine stalled.
+        let Some(index) = holder else { continue };
         thread::sleep(Duration::from_millis(random_range(0..30)));
         let fault = FAULTS[random_range(0..FAULTS.len())];
-        played.push(fault);
-        // Errors mean that the process has ended already.
+        injected.push(fault);
+
+        // An error from a kill means that the process has already exited.
         match fault {
-            Fault::Wrapper => wrappers[at].signal(Signal::KILL),
+            Fault::Wrapper => wrappers[index].signal(Signal::KILL),
             Fault::WrapperAndGuard | Fault::Pod => {
-                for guard in children(wrappers[at].id())
+                for guard in children(wrappers[index].id())
                     .into_iter()
                     .filter(|child| *child != command)
                 {
                     let _ = kill_process(guard, Signal::KILL);
                 }
-                wrappers[at].signal(Signal::KILL);
+                wrappers[index].signal(Signal::KILL);
             }
             Fault::Command => drop(kill_process_group(command, Signal::KILL)),
-            Fault::SidecarOfStoppedWrapper => wrappers[at].signal(Signal::STOP),
+            Fault::SidecarOfStoppedWrapper => wrappers[index].signal(Signal::STOP),
             Fault::Sidecar => {}
         }
         if matches!(
             fault,
             Fault::Sidecar | Fault::Pod | Fault::SidecarOfStoppedWrapper
         ) {
-            sidecars[at % 2] = None;
-            sidecars[at % 2] = Some(sites[at % 2].sidecar(&[]));
+            sidecars[index % 2] = None;
+            sidecars[index % 2] = Some(sites[index % 2].sidecar(&[]));
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Options, exit codes and signals.
+//! The options, exit codes and signal handling of `pawl run`.
 
 use std::os::unix::process::ExitStatusExt;
 
@@ -9,23 +9,25 @@ use crate::support::{MEMORY, PAWL, Process, Site, WORK, children, eventually, pi
 #[test]
 fn the_command_gets_its_words_and_variables_and_sets_the_exit_code() {
     let (site, _sidecar) = Site::running();
+
     assert_eq!(
         site.pawl("run -n k -- echo $HOME ; -n *").exits(0),
         "$HOME ; -n *\n"
     );
     site.run("-n k", "exit 7").exits(7);
     site.run("-n k", "kill -USR1 $$").exits(138);
+
     let line = "echo $PAWL_POLICY \"$PAWL_KEY\" $PAWL_URL; echo $PAWL_FENCING_TOKEN; pawl who -o json \"$PAWL_KEY\"";
     let output = site.run("/é//?%", line).exits(0);
-    let [names, token, held] = output.lines().collect::<Vec<_>>()[..] else {
+    let [variables, token, key_state] = output.lines().collect::<Vec<_>>()[..] else {
         panic!("{output}");
     };
     assert_eq!(
-        names,
+        variables,
         format!("p /é//?% unix:{}", site.path("api").display())
     );
     assert!(
-        held.contains(&format!("\"fencingToken\":{token},")),
+        key_state.contains(&format!("\"fencingToken\":{token},")),
         "{output}"
     );
 }
@@ -35,13 +37,16 @@ fn a_busy_key_is_75_or_is_waited_for_beyond_max_wait() {
     let site = Site::new(&format!("{MEMORY}, acquire: {{maxWait: 1ms}}"));
     let _sidecar = site.sidecar(&[]);
     let (mut holder, _) = site.hold("--owner ann k", "");
+
     let mut first = site.run("k", "echo first >> order");
     first.prints("waiting at position 1: k is held by ann (exclusive) since 20");
     let mut second = site.run("-w 2h30m k", "echo second >> order");
     second.prints("waiting at position 2");
+
     site.pawl("run -n k -- true").fails(75, "held by ann");
     site.pawl("run -n -E 0 k -- false").exits(0);
     assert_eq!(site.pawl("run -q -w 0.2 k -- true").exits(75), "");
+
     site.touch("go");
     holder.exits(0);
     assert_eq!(first.exits(0).lines().count(), 1);
@@ -53,6 +58,7 @@ fn a_busy_key_is_75_or_is_waited_for_beyond_max_wait() {
 fn shared_holders_run_together() {
     let (site, _sidecar) = Site::running();
     let _holder = site.hold("-s k", "");
+
     site.pawl("run -n -s k -- true").exits(0);
     site.pawl("run -n k -- true").exits(75);
 }
@@ -61,6 +67,7 @@ fn shared_holders_run_together() {
 fn signals_are_forwarded_and_end_a_waiter() {
     let (site, _sidecar) = Site::running();
     let (mut holder, _) = site.hold("k", "trap 'echo > hup' HUP; trap 'exit 3' TERM");
+
     for signal in [Signal::TERM, Signal::INT] {
         let mut waiter = site.run("k", "echo > ran");
         waiter.prints("waiting");
@@ -73,6 +80,7 @@ fn signals_are_forwarded_and_end_a_waiter() {
         };
         assert_eq!((status.code(), status.signal()), expected);
     }
+
     holder.signal(Signal::HUP);
     site.line("hup");
     holder.signal(Signal::TERM);
@@ -84,6 +92,7 @@ fn signals_are_forwarded_and_end_a_waiter() {
 fn nohup_reaches_the_command() {
     let (site, _sidecar) = Site::running();
     let args = [PAWL, "run", "k", "-c", "kill -HUP $$; exit 4"];
+
     Process::start(site.command("nohup").args(args)).exits(4);
 }
 
@@ -93,7 +102,9 @@ fn the_key_is_held_until_the_whole_group_has_ended() {
     let mut wrapper = site.run("k", &format!("({WORK}) & exit 5"));
     let leader = pid(&site.line("pid"));
     until("the command ends", || state(leader).is_none());
+
     site.pawl("run -w 200ms k -- true").exits(75);
+
     site.touch("go");
     wrapper.exits(5);
     site.pawl("run -n k -- true").exits(0);
@@ -102,8 +113,10 @@ fn the_key_is_held_until_the_whole_group_has_ended() {
 #[test]
 fn a_daemon_that_left_the_group_does_not_keep_the_key() {
     let (site, _sidecar) = Site::running();
+
     site.run("k", &format!("setsid sh -c '{WORK}' &")).exits(0);
     let daemon = pid(&site.line("pid"));
+
     site.pawl("run -n k -- true").exits(0);
     assert!(state(daemon).is_some());
 }
@@ -115,11 +128,13 @@ fn as_pid_1_it_reaps_orphans_and_forwards_term() {
     let mut command = site.command("unshare");
     command.args(["--map-root-user", "--pid", "--kill-child", "--mount-proc"]);
     let mut unshare = Process::start(command.args([PAWL, "run", "k", "-c", &line]));
+
     site.line("pid");
     let wrapper = eventually("the wrapper", || children(unshare.id()).pop());
     until("only command and guard are left", || {
         children(wrapper).len() == 2
     });
+
     rustix::process::kill_process(wrapper, Signal::TERM).unwrap();
     unshare.exits(143);
 }

@@ -1,4 +1,4 @@
-//! The commands beside `run`.
+//! The subcommands other than `run`.
 
 use serde_json::Value;
 
@@ -8,6 +8,7 @@ use crate::support::Site;
 fn who_and_list_show_the_holder() {
     let (site, _sidecar) = Site::running();
     assert_eq!(site.pawl("who k").exits(0), "k is free; waiters: 0\n");
+
     let _holder = site.hold("--owner ann k", "echo $PAWL_FENCING_TOKEN > token");
     let who = site.pawl("who k").exits(0);
     assert!(
@@ -15,6 +16,7 @@ fn who_and_list_show_the_holder() {
         "{who}"
     );
     assert_eq!(site.who()["owner"], "ann");
+
     let list = site.pawl("list").exits(0);
     let lines: Vec<&str> = list.lines().collect();
     assert!(
@@ -29,6 +31,7 @@ fn who_and_list_show_the_holder() {
         "{list}"
     );
     assert_eq!(lines[2..], ["leases: 1; waiters: 0"]);
+
     let list: Value = serde_json::from_str(&site.pawl("list --output json").exits(0)).unwrap();
     assert_eq!(list["leases"][0]["key"], "k");
 }
@@ -36,6 +39,7 @@ fn who_and_list_show_the_holder() {
 #[test]
 fn fence_refuses_an_older_token_with_76() {
     let (site, _sidecar) = Site::running();
+
     assert_eq!(
         site.pawl("fence k 42").exits(0),
         "42 is the newest token of k\n"
@@ -45,6 +49,7 @@ fn fence_refuses_an_older_token_with_76() {
             .exits(0)
             .contains("\"highest\":43")
     );
+
     site.pawl("fence k 42").fails(76, "43 was presented before");
     site.pawl("fence k 0").fails(64, "fencingToken");
 }
@@ -52,6 +57,7 @@ fn fence_refuses_an_older_token_with_76() {
 #[test]
 fn completions_and_man_pages_name_the_options() {
     let site = Site::new("");
+
     for shell in ["bash", "zsh", "fish"] {
         assert!(
             site.pawl(&format!("completions {shell}"))
@@ -59,6 +65,7 @@ fn completions_and_man_pages_name_the_options() {
                 .contains("standby")
         );
     }
+
     site.pawl("man .").exits(0);
     assert!(site.read("pawl.1").contains("Exit codes"));
     assert!(site.read("pawl-run.1").contains("standby"));

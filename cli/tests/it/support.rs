@@ -1,4 +1,4 @@
-//! Processes in a temporary folder, which is their working directory.
+//! Helpers that run `pawl`, sidecars and servers in temporary directories.
 
 use std::{
     fs::{self, File},
@@ -18,10 +18,11 @@ use tempfile::{NamedTempFile, TempDir};
 
 pub(crate) const PAWL: &str = env!("CARGO_BIN_EXE_pawl");
 pub(crate) const MEMORY: &str = "backend: {memory: {}}";
-/// Longer than any step takes on a busy machine.
+/// How long to wait for a condition. This is longer than any step takes on a busy machine.
 const LONG: Duration = Duration::from_secs(30);
 
-/// A command that writes its id to `pid`, and runs until the file `go` exists or its folder is removed.
+/// A script that writes its process id to the file `pid`, and then runs until the file `go` appears
+/// or its directory is removed.
 pub(crate) const WORK: &str =
     "echo $$ > pid; while [ -e pid ] && [ ! -e go ]; do sleep 0.02 || :; done";
 
@@ -29,31 +30,32 @@ pub(crate) fn now() -> Duration {
     clock_gettime(ClockId::Boottime).try_into().unwrap()
 }
 
+/// Polls until `poll` returns a value. Panics with `what` after [`WAIT_TIMEOUT`].
 #[track_caller]
-pub(crate) fn eventually<T>(what: &str, mut found: impl FnMut() -> Option<T>) -> T {
-    let end = now() + LONG;
+pub(crate) fn eventually<T>(what: &str, mut poll: impl FnMut() -> Option<T>) -> T {
+    let deadline = now() + LONG;
     loop {
-        if let Some(found) = found() {
-            return found;
+        if let Some(value) = poll() {
+            return value;
         }
-        assert!(now() < end, "timed out: {what}");
+        assert!(now() < deadline, "timed out: {what}");
         thread::sleep(Duration::from_millis(5));
     }
 }
 
 #[track_caller]
-pub(crate) fn until(what: &str, mut is_true: impl FnMut() -> bool) {
-    eventually(what, || is_true().then_some(()));
+pub(crate) fn until(what: &str, mut condition: impl FnMut() -> bool) {
+    eventually(what, || condition().then_some(()));
 }
 
-/// The letter of a process's state; `None` if it has ended.
+/// Returns the state letter of a process as `ps` shows it, or `None` if it has exited.
 pub(crate) fn state(process: Pid) -> Option<char> {
     let stat = fs::read_to_string(format!("/proc/{}/stat", process.as_raw_nonzero())).ok()?;
     let letter = stat.rsplit_once(") ")?.1.chars().next();
     letter.filter(|letter| !matches!(letter, 'Z' | 'X'))
 }
 
-/// The children of a process's main thread.
+/// Returns the children that were spawned by the main thread of a process.
 pub(crate) fn children(process: Pid) -> Vec<Pid> {
     let id = process.as_raw_nonzero();
     let ids = fs::read_to_string(format!("/proc/{id}/task/{id}/children")).unwrap_or_default();
@@ -64,7 +66,7 @@ pub(crate) fn pid(text: &str) -> Pid {
     Pid::from_raw(text.trim().parse().unwrap()).unwrap()
 }
 
-/// A process that is killed at the end of its test.
+/// A child process whose output is captured. It is killed when this is dropped.
 pub(crate) struct Process {
     pub(crate) child: Child,
     output: NamedTempFile,
@@ -74,8 +76,12 @@ impl Process {
     pub(crate) fn start(command: &mut Command) -> Self {
         let output = NamedTempFile::new().unwrap();
         let file = || File::options().append(true).open(&output).unwrap();
-        let child = command.stdout(file()).stderr(file()).spawn();
-        let child = child.unwrap_or_else(|error| panic!("{command:?}: {error}; run `make needs`"));
+
+        let child = command
+            .stdout(file())
+            .stderr(file())
+            .spawn()
+            .unwrap_or_else(|error| panic!("{command:?}: {error}; run `make needs`"));
         Self { child, output }
     }
 
@@ -87,7 +93,7 @@ impl Process {
         kill_process(self.id(), signal).unwrap();
     }
 
-    /// Standard output and standard error so far.
+    /// Returns everything written to standard output and standard error so far.
     pub(crate) fn output(&self) -> String {
         fs::read_to_string(&self.output).unwrap()
     }
@@ -97,7 +103,8 @@ impl Process {
         until(text, || self.output().contains(text));
     }
 
-    /// Waits until a server prints `text`. Returns false if it ends before, as it does when its port is in use.
+    /// Waits until a server prints `text`. Returns `false` if it exits first, which happens when
+    /// its port is in use.
     fn starts(&mut self, text: &str) -> bool {
         until(text, || {
             self.output().contains(text) || self.child.try_wait().unwrap().is_some()
@@ -107,10 +114,10 @@ impl Process {
 
     #[track_caller]
     pub(crate) fn status(&mut self) -> ExitStatus {
-        eventually("the process ends", || self.child.try_wait().unwrap())
+        eventually("the process exits", || self.child.try_wait().unwrap())
     }
 
-    /// Waits for the end, checks the exit code, and returns the output.
+    /// Waits for the process to exit, asserts that it exited with `code`, and returns its output.
     #[track_caller]
     pub(crate) fn exits(&mut self, code: i32) -> String {
         let status = self.status();
@@ -123,7 +130,7 @@ impl Process {
         self.output()
     }
 
-    /// Waits for the end, and checks the exit code and a part of the output.
+    /// Waits for the process to exit, and asserts that it exited with `code` and printed `text`.
     #[track_caller]
     pub(crate) fn fails(&mut self, code: i32, text: &str) {
         let output = self.exits(code);
@@ -133,27 +140,31 @@ impl Process {
 
 impl Drop for Process {
     fn drop(&mut self) {
-        // An error means that it has ended already.
+        // An error means that the process has already exited.
         let _ = self.child.kill();
         let _ = self.child.wait();
     }
 }
 
-/// A folder with the policy `p`. Its sidecar listens on the socket `api` in it.
+/// A temporary working directory that contains the policy `p`. Its sidecar listens on the socket
+/// `api` in that directory.
 pub(crate) struct Site(TempDir);
 
 impl Site {
+    /// Creates the fixture, with `spec` as the fields of the policy's spec. No sidecar is started.
     pub(crate) fn new(spec: &str) -> Self {
         let site = Self(tempfile::tempdir().unwrap());
         fs::create_dir(site.path("policies")).unwrap();
+
         let policy = format!(
             "{{apiVersion: pawl.dev/v1alpha1, kind: LockPolicy, metadata: {{name: p}}, spec: {{{spec}}}}}"
         );
         fs::write(site.path("policies/p.yaml"), format!("---\n{policy}")).unwrap();
+
         site
     }
 
-    /// A site whose sidecar runs, with the backend `memory`.
+    /// Creates a fixture with the `memory` backend, and starts its sidecar.
     pub(crate) fn running() -> (Self, Process) {
         let site = Self::new(MEMORY);
         let sidecar = site.sidecar(&[]);
@@ -164,15 +175,18 @@ impl Site {
         self.0.path().join(name)
     }
 
+    /// Builds a command that runs in this directory, with a clean environment, `pawl` on its
+    /// `PATH`, and its own process group.
     pub(crate) fn command(&self, program: impl AsRef<Path>) -> Command {
-        // Tests that run in the background or under `nohup` would pass on ignored signals.
+        // Reset all signals, because a test run in the background or under `nohup` would pass on
+        // its ignored ones.
         let mut command = Command::new("env");
         command.arg("--default-signal").arg(program.as_ref());
+
         let path = std::env::var("PATH").unwrap();
-        let programs = Path::new(PAWL).parent().unwrap().display();
-        command
-            .env_clear()
-            .env("PATH", format!("{programs}:{path}"));
+        let bin_dir = Path::new(PAWL).parent().unwrap().display();
+
+        command.env_clear().env("PATH", format!("{bin_dir}:{path}"));
         command.env("PAWL_SOCKET", self.path("api"));
         command
             .current_dir(&self.0)
@@ -181,33 +195,37 @@ impl Site {
         command
     }
 
-    /// Starts the sidecar, and waits until it grants locks.
+    /// Starts the sidecar, and waits until its backend is ready.
     pub(crate) fn sidecar(&self, args: &[&str]) -> Process {
         let sidecar = self.listening_sidecar(args);
         sidecar.prints("the backend is ready");
         sidecar
     }
 
+    /// Starts the sidecar, and only waits until it is listening.
     pub(crate) fn listening_sidecar(&self, args: &[&str]) -> Process {
         self.start_sidecar(self.command("env"), args)
     }
 
-    /// Starts the sidecar as the last arguments of `command`.
+    /// Starts the sidecar by appending it to the arguments of a launcher such as `env` or
+    /// `faketime`, and waits until it is listening.
     pub(crate) fn start_sidecar(&self, mut command: Command, args: &[&str]) -> Process {
         let program = Path::new(PAWL).with_file_name("pawl-sidecar");
         assert!(program.exists(), "run `cargo build -p pawl-sidecar` first");
+
         command
             .arg(program)
             .arg("--policies")
             .arg(self.path("policies"))
             .args(args);
         command.args(["--listen", "127.0.0.1:0", "--admin", "127.0.0.1:0"]);
+
         let sidecar = Process::start(&mut command);
         sidecar.prints("lock API listening");
         sidecar
     }
 
-    /// Starts `pawl` with arguments that have no spaces.
+    /// Starts `pawl` with space-separated arguments.
     pub(crate) fn pawl(&self, args: &str) -> Process {
         Process::start(self.command(PAWL).args(args.split(' ')))
     }
@@ -222,20 +240,21 @@ impl Site {
         )
     }
 
-    /// Starts `pawl run ARGS`, and waits until its command runs `before` and [`WORK`].
-    pub(crate) fn hold(&self, args: &str, before: &str) -> (Process, Pid) {
-        let wrapper = self.run(args, &format!("{before}\n{WORK}"));
+    /// Starts `pawl run ARGS` with a command that runs `setup` and then [`WORK_SCRIPT`]. Waits
+    /// until that script is running, and returns the wrapper and the command's process id.
+    pub(crate) fn hold(&self, args: &str, setup: &str) -> (Process, Pid) {
+        let wrapper = self.run(args, &format!("{setup}\n{WORK}"));
         (wrapper, pid(&self.line("pid")))
     }
 
-    /// Waits until a file has a whole line, and returns its text.
+    /// Waits until a file ends with a newline, and returns its contents without that newline.
     #[track_caller]
     pub(crate) fn line(&self, name: &str) -> String {
         let read = || Some(self.read(name).strip_suffix('\n')?.to_owned());
         eventually(name, read)
     }
 
-    /// The text of a file; empty if it does not exist.
+    /// Returns the contents of a file, or an empty string if it does not exist.
     pub(crate) fn read(&self, name: &str) -> String {
         fs::read_to_string(self.path(name)).unwrap_or_default()
     }
@@ -244,44 +263,50 @@ impl Site {
         fs::write(self.path(name), "").unwrap();
     }
 
-    /// The state of the key `k`.
+    /// Returns the state of the key `k`, as `pawl who` prints it in JSON.
     pub(crate) fn who(&self) -> Value {
         serde_json::from_str(&self.pawl("who k -o json").exits(0)).unwrap()
     }
 }
 
-/// Starts an etcd, and returns its folder and the backend of a policy for it.
+/// Starts etcd. Returns its process and data directory, and the `backend` field of a policy that
+/// uses it.
 pub(crate) fn etcd() -> ((Process, TempDir), String) {
     eventually("etcd finds free ports", || {
-        let url = || format!("http://127.0.0.1:{}", rand::random_range(10_000..30_000));
-        // A disk would make each write wait for other tests.
-        let memory =
+        let random_url = || format!("http://127.0.0.1:{}", rand::random_range(10_000..30_000));
+        // Prefer a directory in memory, because on a disk each write would wait for other tests'
+        // I/O.
+        let parent_dir =
             std::env::var_os("PAWL_TEST_MEMORY").map_or_else(std::env::temp_dir, PathBuf::from);
-        let (clients, data) = (url(), tempfile::tempdir_in(memory).unwrap());
+        let client_url = random_url();
+        let data_dir = tempfile::tempdir_in(parent_dir).unwrap();
+
         let mut command = Command::new("etcd");
         command
-            .current_dir(&data)
-            .args(["--listen-peer-urls", &url()]);
+            .current_dir(&data_dir)
+            .args(["--listen-peer-urls", &random_url()]);
         command.args([
             "--listen-client-urls",
-            &clients,
+            &client_url,
             "--advertise-client-urls",
-            &clients,
+            &client_url,
         ]);
         let mut etcd = Process::start(&mut command);
-        let backend = format!("backend: {{etcd: {{endpoints: ['{clients}']}}}}");
+
+        let backend = format!("backend: {{etcd: {{endpoints: ['{client_url}']}}}}");
         etcd.starts("ready to serve client requests")
-            .then_some(((etcd, data), backend))
+            .then_some(((etcd, data_dir), backend))
     })
 }
 
-/// Starts a Redis, and returns the backend of a policy for it.
+/// Starts Redis. Returns its process, and the `backend` field of a policy that uses it.
 pub(crate) fn redis() -> (Process, String) {
     eventually("Redis finds a free port", || {
         let port = rand::random_range(10_000..30_000).to_string();
         let mut command = Command::new("redis-server");
         let mut redis =
             Process::start(command.args(["--bind", "127.0.0.1", "--save", "", "--port", &port]));
+
         let backend = format!("backend: {{redis: {{url: 'redis://127.0.0.1:{port}'}}}}");
         redis.starts("Ready to accept").then_some((redis, backend))
     })
