@@ -1,7 +1,8 @@
-//! The bank: a service that reads a balance, waits, and writes.
+//! `pawl-demo bank`: a service that reads a balance, waits, and then writes the new balance.
 //!
-//! [`route`] passes a request to a verb in [`api`], which makes an [`operation`] of it. [`execute`] reads, waits and
-//! writes in one of four lock modes. Only [`problem`] maps errors to HTTP statuses.
+//! [`route`] dispatches each request to a handler in [`api`], which turns it into an [`operation`].
+//! [`execute`] runs the operation in one of four lock modes. [`problem`] is the only module that
+//! maps errors to HTTP statuses.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, atomic::AtomicU64};
@@ -34,28 +35,29 @@ mod server;
 use mode::LockMode;
 pub use options::Options;
 
-/// One replica: the state that all its requests share.
+/// The state of one replica, which all its requests share.
 struct Bank {
     store: Store,
     mode: LockMode,
     /// Whether writes carry fencing tokens.
     fencing: bool,
-    /// The sidecar, in the lock mode `sidecar`.
+    /// The sidecar client. It is present only in the `sidecar` lock mode.
     locks: Option<Locks>,
-    /// The time between the check and the write.
+    /// The pause between checking the balance and writing it.
     think: Duration,
-    /// How long `optimistic` retries.
+    /// How long the `optimistic` lock mode keeps retrying.
     patience: Duration,
-    /// Its name, and its URL for the page.
+    /// The name of this replica.
     replica: String,
+    /// The URL of this replica, for the live page.
     url: String,
-    /// The number of requests that `X-Simulate-Delay` is delaying.
+    /// The number of requests that are currently stalled by `X-Simulate-Delay`.
     delayed: AtomicU64,
     /// The number of deductions by result, which is `applied` or a problem's code.
     deductions: Mutex<BTreeMap<&'static str, u64>>,
 }
 
-/// Runs a bank until `stop`, and then until all pending requests are answered.
+/// Runs a bank until `stop` is cancelled, and then waits for pending requests to finish.
 pub async fn run(options: &Options, stop: &CancellationToken) -> Result<(), CommandError> {
     let Some(opened) = stop.run_until_cancelled(open(options)).await else {
         return Ok(());
@@ -66,45 +68,52 @@ pub async fn run(options: &Options, stop: &CancellationToken) -> Result<(), Comm
         url = bank.url,
         mode = bank.mode.name(),
         fencing = bank.fencing,
-        "the bank is open"
+        "the bank has started"
     );
+
     tokio::join!(
         server::serve(listener, &bank, stop),
         report::keep_announcing(&bank, stop),
     );
-    // Only now, because pending requests need the sidecar to release their locks.
+
+    // Stop the sidecar last, because pending requests need it to release their locks.
     if let Some(locks) = &bank.locks {
         locks.close().await;
     }
-    tracing::info!("the bank is closed");
+    tracing::info!("the bank has stopped");
     Ok(())
 }
 
 /// Binds the address, connects to the sidecar and opens the store.
 async fn open(options: &Options) -> Result<(Arc<Bank>, TcpListener), CommandError> {
-    let (mode, store_options) = (options.lock_mode(), options.store_options()?);
+    let mode = options.lock_mode();
+    let store_options = options.store_options()?;
     if options.lock_mode.is_none() && mode == LockMode::None {
         tracing::warn!(
             "nothing keeps two payments apart: set USE_REDIS_LOCK=true, PAWL_URL or LOCK_MODE"
         );
     }
-    let unbound = || failed(format!("cannot listen on {}", options.address()));
+
+    let listen_error = || failed(format!("cannot listen on {}", options.address()));
     let listener = TcpListener::bind(options.address()).await;
-    let listener = listener.map_err(unbound())?;
-    let address = listener.local_addr().map_err(unbound())?;
+    let listener = listener.map_err(listen_error())?;
+    let address = listener.local_addr().map_err(listen_error())?;
+
     let replica = options.replica(address.port());
     let locks = match mode {
         LockMode::Sidecar => Some(options.locks.open(&replica).await?),
         _ => None,
     };
-    let is_away = |error: &StoreError| matches!(error, StoreError::Unreachable(_));
-    let open = async || Store::open(&options.store, &store_options).await;
-    let store = patiently(options.store_patience, is_away, open).await;
+
+    let is_unreachable = |error: &StoreError| matches!(error, StoreError::Unreachable(_));
+    let open_store = async || Store::open(&options.store, &store_options).await;
+    let store = patiently(options.store_patience, is_unreachable, open_store).await;
     let store = store.map_err(|error| match error {
         StoreError::Url => usage("--store")(error),
         StoreError::CaFile(_) => usage("--store-ca")(error),
         _ => CommandError::Failed(error.to_string()),
     })?;
+
     let advertised = options.advertise.clone();
     let bank = Bank {
         store,

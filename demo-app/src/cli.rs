@@ -12,7 +12,7 @@ use crate::error::{CommandError, failed};
 use crate::supervisor::child;
 use crate::{bank, hold, load, race};
 
-/// The exit code for wrong usage or configuration (`EX_USAGE` of sysexits.h).
+/// The exit code for invalid usage or configuration (`EX_USAGE` in sysexits.h).
 const USAGE: u8 = 64;
 
 /// A bank that loses money without Pawl and keeps it with Pawl.
@@ -30,7 +30,7 @@ EXIT CODES
 Every option is described by `pawl-demo COMMAND --help`. Logs go to stderr; RUST_LOG=debug tells more."
 )]
 struct Cli {
-    /// How logs are written
+    /// The log format
     #[arg(
         long,
         global = true,
@@ -46,7 +46,7 @@ struct Cli {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 enum LogFormat {
-    /// For people
+    /// Human-readable text
     Text,
     /// One JSON object per line
     Json,
@@ -56,25 +56,27 @@ enum LogFormat {
 enum Command {
     /// Run one replica of the bank
     Bank(bank::Options),
-    /// Start banks and sidecars, run deductions concurrently in every lock mode, and check the results
+    /// Start banks and sidecars, run deductions concurrently in every lock mode, and check the
+    /// results
     Race(race::Options),
-    /// Drive a running bank at a fixed rate and report latencies
+    /// Send requests to a running bank at a fixed rate, and report latencies
     Load(load::Options),
-    /// Take a lock, hold it for a while and release it, and print each step
+    /// Acquire a lock, hold it for a while and release it, printing each step
     Hold(hold::Options),
-    /// Run a program that is killed when its parent ends
+    /// Run a program that is killed when its parent exits
     #[command(hide = true, disable_help_flag = true)]
     Child(child::Options),
 }
 
-/// Runs the program.
+/// Parses the command line, runs the command, and returns the exit code.
 pub fn main() -> ExitCode {
     let cli = match Cli::try_parse() {
         Ok(cli) => cli,
         Err(error) => {
-            // Help and version are successful; everything else is wrong usage. If printing fails, there is no other way
-            // to report it.
+            // If printing fails, there is no other way to report the error.
             let _ = error.print();
+
+            // clap also returns `--help` and `--version` as errors, but prints them to stdout.
             return if error.use_stderr() {
                 ExitCode::from(USAGE)
             } else {
@@ -82,16 +84,19 @@ pub fn main() -> ExitCode {
             };
         }
     };
-    let default = match cli.command {
+
+    let default_filter = match cli.command {
         Command::Bank(_) => "info",
         _ => "warn",
     };
-    log_to_stderr(cli.log_format, default);
+    log_to_stderr(cli.log_format, default_filter);
+
     let runtime = Builder::new_current_thread().enable_all().build();
     let runtime = runtime.map_err(failed("the runtime cannot be started"));
     let Err(error) = runtime.and_then(|runtime| runtime.block_on(run(&cli.command))) else {
         return ExitCode::SUCCESS;
     };
+
     eprintln!("pawl-demo: {error}");
     match error {
         CommandError::Usage(_) => ExitCode::from(USAGE),
@@ -99,7 +104,8 @@ pub fn main() -> ExitCode {
     }
 }
 
-/// Runs a command. The first Ctrl-C or SIGTERM asks it to stop, and the second one does not wait for that.
+/// Runs a command. The first Ctrl-C or SIGTERM starts a graceful shutdown, and the second one
+/// aborts the command.
 async fn run(command: &Command) -> Result<(), CommandError> {
     let stop = CancellationToken::new();
     let work = async {
@@ -111,6 +117,7 @@ async fn run(command: &Command) -> Result<(), CommandError> {
             Command::Child(options) => child::run(options),
         }
     };
+
     let listen = |kind| signal(kind).map_err(failed("signals cannot be received"));
     let mut interrupt = listen(SignalKind::interrupt())?;
     let mut terminate = listen(SignalKind::terminate())?;
@@ -122,23 +129,27 @@ async fn run(command: &Command) -> Result<(), CommandError> {
             }
         }
     };
+
     tokio::select! {
-        outcome = work => outcome,
+        result = work => result,
         () = signals => Err(CommandError::Failed("stopped by a second signal".to_owned())),
     }
 }
 
-fn log_to_stderr(format: LogFormat, default: &str) {
-    let filter = EnvFilter::try_from_default_env().unwrap_or_else(|_| EnvFilter::new(default));
-    let logs = tracing_subscriber::fmt()
+/// Sends logs to stderr. `default_filter` applies unless `RUST_LOG` holds a valid filter.
+fn log_to_stderr(format: LogFormat, default_filter: &str) {
+    let filter =
+        EnvFilter::try_from_default_env().unwrap_or_else(|_| EnvFilter::new(default_filter));
+    let subscriber = tracing_subscriber::fmt()
         .with_env_filter(filter)
         .with_writer(std::io::stderr);
+
     match format {
-        LogFormat::Text => logs
+        LogFormat::Text => subscriber
             .with_target(false)
             .with_ansi(std::io::IsTerminal::is_terminal(&std::io::stderr()))
             .init(),
-        LogFormat::Json => logs.json().init(),
+        LogFormat::Json => subscriber.json().init(),
     }
 }
 

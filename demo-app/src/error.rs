@@ -1,24 +1,26 @@
-//! The errors that end a command. They are only printed, so they differ only in their exit code.
+//! Errors that abort a command. They are only ever printed, so the variants differ only in their
+//! exit code.
 
 use std::fmt::Display;
 
-/// The reason why a command failed. The text never contains a password.
+/// The reason why a command failed. The message never contains a password.
 #[derive(Debug, thiserror::Error)]
 pub enum CommandError {
-    /// An option is wrong.
+    /// An option is invalid. The exit code is 64.
     #[error("{0}")]
     Usage(String),
-    /// The options are right, but the command did not succeed.
+    /// The options are valid, but the command failed. The exit code is 1.
     #[error("{0}")]
     Failed(String),
 }
 
-/// Makes an error a fault of `option`.
+/// Returns a closure for `map_err` that reports an error as an invalid value for `option`.
 pub fn usage<E: Display>(option: impl Display) -> impl FnOnce(E) -> CommandError {
     move |cause| CommandError::Usage(format!("{option}: {cause}"))
 }
 
-/// Makes an error the cause of the failure `what`.
-pub fn failed<E: Display>(what: impl Display) -> impl FnOnce(E) -> CommandError {
-    move |cause| CommandError::Failed(format!("{what}: {cause}"))
+/// Returns a closure for `map_err` that reports an error as a failed command, prefixed with
+/// `context`.
+pub fn failed<E: Display>(context: impl Display) -> impl FnOnce(E) -> CommandError {
+    move |cause| CommandError::Failed(format!("{context}: {cause}"))
 }

@@ -1,7 +1,7 @@
-//! `pawl-demo hold`: acquires a lock, holds it for a while and releases it, and prints each step.
+//! `pawl-demo hold`: acquires a lock, holds it for a while and releases it, printing each step.
 //!
-//! It either waits in the queue, or tries repeatedly with exponential backoff. The lock belongs to an event stream, so
-//! it is free as soon as the process ends.
+//! The command either waits in the queue or repeats a try-lock with exponential backoff. The lock
+//! is tied to an event stream, so it is released as soon as the process exits.
 
 use std::time::Duration;
 
@@ -17,7 +17,7 @@ use crate::units::parse_duration;
 /// The maximum pause between two attempts.
 const LONGEST_PAUSE: Duration = Duration::from_secs(30);
 
-/// Takes a lock, holds it for a while and releases it, and prints each step on stdout.
+/// Acquires a lock, holds it for a while and releases it, printing each step to stdout.
 #[derive(Debug, Clone, Args)]
 #[command(after_help = "\
 EXAMPLES
@@ -29,7 +29,7 @@ pub struct Options {
     /// The key to lock
     pub key: String,
 
-    /// The owner name that others see. Default: the process id
+    /// The owner name that other clients see. Default: the process id
     #[arg(long, value_name = "NAME")]
     pub name: Option<String>,
 
@@ -37,20 +37,20 @@ pub struct Options {
     #[arg(long = "for", value_parser = parse_duration, default_value = "500ms", value_name = "DURATION")]
     pub duration: Duration,
 
-    /// Do not wait in the queue: try, and retry this many times
+    /// Use a try-lock instead of waiting in the queue, and retry it up to this many times
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(0..=100))]
     pub retries: Option<u32>,
 
-    /// The first pause between two attempts. Each further one is twice as long, plus or minus a quarter
+    /// The delay before the first retry. It doubles with each retry, with up to 25% of jitter
     #[arg(long, value_parser = parse_duration, default_value = "100ms", value_name = "DURATION")]
     pub backoff: Duration,
 
-    /// The source of locks
+    /// Where locks come from
     #[command(flatten)]
     pub locks: locks::Options,
 }
 
-/// Acquires the lock, holds it, and releases it; earlier at `stop`.
+/// Acquires the lock, holds it, and releases it. Returns early if `stop` is cancelled.
 pub async fn run(options: &Options, stop: &CancellationToken) -> Result<(), CommandError> {
     let name = options.name.clone();
     let name = name.unwrap_or_else(|| format!("process-{}", std::process::id()));
@@ -59,11 +59,13 @@ pub async fn run(options: &Options, stop: &CancellationToken) -> Result<(), Comm
         name,
         options,
     };
-    let held = stop.run_until_cancelled(worker.work()).await;
+
+    let result = stop.run_until_cancelled(worker.work()).await;
     worker.locks.close().await;
-    held.unwrap_or(Ok(()))
+    result.unwrap_or(Ok(()))
 }
 
+/// The state of one run of `pawl-demo hold`.
 struct Worker<'a> {
     name: String,
     options: &'a Options,
@@ -76,59 +78,78 @@ impl Worker<'_> {
     }
 
     async fn work(&self) -> Result<(), CommandError> {
-        let (name, key, began) = (&self.name, &self.options.key, clock::now());
-        let (acquired, tries) = match self.options.retries {
+        let name = &self.name;
+        let key = &self.options.key;
+        let started_at = clock::now();
+
+        let (acquired, error_suffix) = match self.options.retries {
             Some(n) => (self.retry(n).await, format!(" with {} tries", n + 1)),
             None => (self.ask(&self.locks.terms).await, String::new()),
         };
-        let refused = failed(format!("{name}: unable to acquire lock {key}{tries}"));
-        let mut lock = acquired.map_err(refused)?;
-        let waited = began.elapsed().as_millis();
+        let to_command_error = failed(format!(
+            "{name}: unable to acquire lock {key}{error_suffix}"
+        ));
+        let mut lock = acquired.map_err(to_command_error)?;
+        let waited = started_at.elapsed().as_millis();
         self.say(&format!("got {key} after {waited} ms"));
-        let kept = tokio::time::timeout(self.options.duration, until_lost(&mut lock)).await;
-        if let Ok(reason) = kept {
+
+        // A timeout is the good case here: the lock was held for the whole duration.
+        let lost = tokio::time::timeout(self.options.duration, until_lost(&mut lock)).await;
+        if let Ok(reason) = lost {
             return Err(reason).map_err(failed(format!("{name}: lost {key}")));
         }
-        // Printed before the stream is closed, so that it precedes the next holder's line.
+
+        // Print before closing the stream, so that this line appears before the next holder's.
         self.say(&format!("releases {key}"));
         drop(lock);
         Ok(())
     }
 
-    /// Tries without waiting in the queue, and retries up to `retries` times with growing pauses.
+    /// Sends a try-lock, and retries it up to `retries` times with exponential backoff.
     async fn retry(&self, retries: u32) -> Result<Stream, PawlError> {
-        let terms = Terms {
+        let acquire_options = Terms {
             wait: Some(Duration::ZERO),
             ..self.locks.terms.clone()
         };
+
         for attempt in 1..=retries {
-            let cause = match self.ask(&terms).await {
+            let cause = match self.ask(&acquire_options).await {
                 Ok(lock) => return Ok(lock),
                 Err(cause) => cause,
             };
-            let pause = pause(self.options.backoff, attempt);
-            let ms = pause.as_millis();
+
+            let delay = pause(self.options.backoff, attempt);
+            let ms = delay.as_millis();
             self.say(&format!("try {attempt}: {cause}; again in {ms} ms"));
-            tokio::time::sleep(pause).await;
+            tokio::time::sleep(delay).await;
         }
-        let last = self.ask(&terms).await;
-        last.inspect_err(|cause| self.say(&format!("try {}: {cause}; gives up", retries + 1)))
+
+        let last_attempt = self.ask(&acquire_options).await;
+        last_attempt
+            .inspect_err(|cause| self.say(&format!("try {}: {cause}; gives up", retries + 1)))
     }
 
-    /// Sends one acquire, and prints the places in the queue until the lock is granted.
-    async fn ask(&self, terms: &Terms) -> Result<Stream, PawlError> {
-        let mut lock = self.locks.pawl.stream(&self.options.key, terms).await?;
+    /// Sends one acquire request, and prints its position in the queue until the lock is granted.
+    async fn ask(&self, acquire_options: &Terms) -> Result<Stream, PawlError> {
+        let mut lock = self
+            .locks
+            .pawl
+            .stream(&self.options.key, acquire_options)
+            .await?;
+
         while let Some(Event { name, data }) = lock.next().await {
             match name.as_str() {
                 "granted" => return Ok(lock),
                 "queued" => {
-                    let (key, place) = (&self.options.key, &data["position"]);
-                    self.say(&format!("waits for {key} at place {place}"));
+                    let key = &self.options.key;
+                    let position = &data["position"];
+                    self.say(&format!("waits for {key} at place {position}"));
                 }
                 "failed" | "lost" => return Err(PawlError::of(&data)),
                 _ => {}
             }
         }
+
         Err(PawlError::Strange("the stream ended before the grant"))
     }
 }
@@ -144,10 +165,10 @@ async fn until_lost(lock: &mut Stream) -> String {
     "the sidecar is gone".to_owned()
 }
 
-/// The pause after the attempt with this number, from 1 on. It doubles each time and varies by up to a quarter, so that
-/// processes that failed together do not retry together.
-fn pause(first: Duration, attempt: u32) -> Duration {
-    let doubled = first.saturating_mul(1 << (attempt - 1).min(20));
+/// Returns the delay after the given attempt, counting from 1. The delay doubles with each attempt.
+/// It has up to 25% of jitter, so that processes that failed together do not retry together.
+fn pause(initial: Duration, attempt: u32) -> Duration {
+    let doubled = initial.saturating_mul(1 << (attempt - 1).min(20));
     doubled
         .min(LONGEST_PAUSE)
         .mul_f64(rand::random_range(0.75..1.25))
@@ -160,10 +181,11 @@ mod tests {
     #[test]
     fn each_pause_is_longer_than_the_one_before() {
         for _ in 0..1000 {
-            let pauses = [1, 2, 3, 4].map(|attempt| pause(Duration::from_millis(100), attempt));
-            assert!(pauses.is_sorted(), "{pauses:?}");
-            assert!(pauses[3] >= Duration::from_millis(600) && pauses[3] <= Duration::from_secs(1));
+            let delays = [1, 2, 3, 4].map(|attempt| pause(Duration::from_millis(100), attempt));
+            assert!(delays.is_sorted(), "{delays:?}");
+            assert!(delays[3] >= Duration::from_millis(600) && delays[3] <= Duration::from_secs(1));
         }
+
         assert!(pause(Duration::from_secs(1), 100) < Duration::from_secs(40));
     }
 }

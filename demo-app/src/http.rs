@@ -1,7 +1,8 @@
-//! An HTTP/1.1 client for one server: hyper-util's pooled client, with limits for time and size.
+//! An HTTP/1.1 client for a single server. It wraps hyper-util's pooled client and adds timeouts
+//! and a size limit.
 //!
-//! Cancelling a call, or dropping the body of its answer, closes the connection. A Pawl sidecar treats that as a caller
-//! that has disconnected.
+//! Cancelling a request or dropping its response body closes the connection. A Pawl sidecar treats
+//! that as the caller disconnecting.
 
 use std::error::Error;
 use std::path::PathBuf;
@@ -18,36 +19,37 @@ use hyper_util::rt::{TokioExecutor, TokioIo};
 use serde_json::Value;
 use tokio::net::UnixStream;
 
-/// Maximum size of an answer, in bytes.
+/// Maximum size of a response body, in bytes.
 const ANSWER_LIMIT: usize = 4 << 20;
-/// Maximum number of idle connections.
 const IDLE_LIMIT: usize = 64;
-/// A connection that was idle for longer is not reused, because the server may close it just as a request arrives, and
-/// the outcome would be unknown. The bank closes idle connections after 10 s, a sidecar after 75 s.
+/// A connection that has been idle for longer than this is not reused. The server might close it
+/// just as a request arrives, which would leave the outcome unknown. The bank closes idle
+/// connections after 10 s, and a sidecar after 75 s.
 const IDLE_AGE: Duration = Duration::from_secs(5);
-/// Timeout of a connection attempt.
 const CONNECT_LIMIT: Duration = Duration::from_secs(5);
 
-/// The reason why there is no answer.
+/// The reason why a request got no response.
 #[derive(Debug, thiserror::Error)]
 pub enum HttpError {
-    /// The client does not support the address.
+    /// The address is malformed or has an unsupported scheme.
     #[error("`{0}` is not an address; write http://HOST:PORT or unix:/PATH")]
     Address(String),
-    /// The connection to the address failed for this cause, so nothing was sent.
+    /// Connecting failed, so nothing was sent. The fields are the address and the cause.
     #[error("cannot connect to {0}: {1}")]
     Connect(String, String),
-    /// The request may have been sent, but no complete answer arrived, so its outcome is unknown.
+    /// The request may have been sent, but no complete response arrived, so its outcome is unknown.
+    /// The fields are the address and the cause.
     #[error("no answer from {0}: {1}")]
     Silent(String, String),
 }
 
-/// A client of one server.
+/// An HTTP client for a single server, over TCP or a Unix socket.
 pub struct Client {
     address: String,
-    /// The start of each request's URI.
+    /// The scheme and authority of each request URI.
     origin: String,
-    /// Sends a request through the pool. It is a closure, because pools for TCP and Unix sockets differ in their type.
+    /// Sends a request through the connection pool. This is a closure because the pools for TCP and
+    /// for Unix sockets have different types.
     pool: Box<dyn Fn(Request<String>) -> ResponseFuture + Send + Sync>,
 }
 
@@ -58,11 +60,13 @@ impl std::fmt::Debug for Client {
 }
 
 impl Client {
-    /// A client for the server at `address`: `http://HOST:PORT` or `unix:/PATH`. It connects on first use.
+    /// Creates a client for the server at `address` (`http://HOST:PORT` or `unix:/PATH`). It
+    /// connects on first use.
     pub fn new(address: &str) -> Result<Self, HttpError> {
         let mut builder = legacy::Client::builder(TokioExecutor::new());
         builder.pool_idle_timeout(IDLE_AGE);
         builder.pool_max_idle_per_host(IDLE_LIMIT);
+
         let origin = address.strip_suffix('/').unwrap_or(address);
         let (origin, pool): (_, Box<dyn Fn(_) -> _ + Send + Sync>) = match origin.split_once(':') {
             Some(("unix", path)) if path.starts_with('/') => {
@@ -70,17 +74,21 @@ impl Client {
                 let connect =
                     move |_| Box::pin(UnixStream::connect(path.clone()).map_ok(TokioIo::new));
                 let pool = builder.build(tower::service_fn(connect));
-                ("http://localhost", Box::new(move |r| pool.request(r)))
+                (
+                    "http://localhost",
+                    Box::new(move |request| pool.request(request)),
+                )
             }
             Some(("http", rest)) if rest.strip_prefix("//").is_some_and(is_server) => {
                 let mut connector = HttpConnector::new();
                 connector.set_connect_timeout(Some(CONNECT_LIMIT));
                 connector.set_nodelay(true);
                 let pool = builder.build(connector);
-                (origin, Box::new(move |r| pool.request(r)))
+                (origin, Box::new(move |request| pool.request(request)))
             }
             _ => return Err(HttpError::Address(address.to_owned())),
         };
+
         Ok(Self {
             address: address.to_owned(),
             origin: origin.to_owned(),
@@ -88,46 +96,49 @@ impl Client {
         })
     }
 
-    /// The head of a request, for [`Client::send`] or [`Client::open`].
+    /// Starts building a request, to be passed to [`HttpClient::send`] or
+    /// [`HttpClient::send_streaming`].
     pub fn request(&self, method: Method, path: &str) -> Builder {
         let uri = format!("{}{path}", self.origin);
         Request::builder().method(method).uri(uri)
     }
 
-    /// Sends `GET path` and reads the complete answer.
-    pub async fn get(&self, path: &str, limit: Duration) -> Result<Response<Bytes>, HttpError> {
-        self.send(self.request(Method::GET, path), &Value::Null, limit)
+    /// Sends `GET path` and reads the complete response within `timeout`.
+    pub async fn get(&self, path: &str, timeout: Duration) -> Result<Response<Bytes>, HttpError> {
+        self.send(self.request(Method::GET, path), &Value::Null, timeout)
             .await
     }
 
-    /// Sends `POST path` and reads the complete answer.
+    /// Sends `POST path` and reads the complete response within `timeout`.
     pub async fn post(
         &self,
         path: &str,
         body: &Value,
-        limit: Duration,
+        timeout: Duration,
     ) -> Result<Response<Bytes>, HttpError> {
-        self.send(self.request(Method::POST, path), body, limit)
+        self.send(self.request(Method::POST, path), body, timeout)
             .await
     }
 
-    /// Sends a request with a JSON body (none if null), and reads the complete answer within `limit`.
+    /// Sends a request with a JSON body, or with no body if `body` is null. Reads the complete
+    /// response within `timeout`.
     pub async fn send(
         &self,
         head: Builder,
         body: &Value,
-        limit: Duration,
+        timeout: Duration,
     ) -> Result<Response<Bytes>, HttpError> {
-        let exchange = async { self.read(self.open(head, body, limit).await?).await };
-        self.within(limit, exchange).await
+        let exchange = async { self.read(self.open(head, body, timeout).await?).await };
+        self.within(timeout, exchange).await
     }
 
-    /// Like [`Client::send`], but returns after the head of the answer, so that the body can be a stream.
+    /// Like [`HttpClient::send`], but returns as soon as the response headers arrive, so that the
+    /// body can be streamed.
     pub async fn open(
         &self,
         head: Builder,
         body: &Value,
-        limit: Duration,
+        timeout: Duration,
     ) -> Result<Response<Incoming>, HttpError> {
         let request = match body {
             Value::Null => head.body(String::new()),
@@ -135,21 +146,24 @@ impl Client {
                 .header("content-type", "application/json")
                 .body(json.to_string()),
         };
-        let unsent =
+
+        let connect_error =
             |error: &dyn Error| HttpError::Connect(self.address.clone(), root_cause(error));
-        let answer = (self.pool)(request.map_err(|error| unsent(&error))?).map_err(|error| {
+        let request = request.map_err(|error| connect_error(&error))?;
+        let response = (self.pool)(request).map_err(|error| {
             if error.is_connect() {
-                unsent(&error)
+                connect_error(&error)
             } else {
                 self.silent(&error)
             }
         });
-        self.within(limit, answer).await
+
+        self.within(timeout, response).await
     }
 
-    /// Reads the rest of an answer of [`Client::open`].
-    pub async fn read(&self, answer: Response<Incoming>) -> Result<Response<Bytes>, HttpError> {
-        let (head, body) = answer.into_parts();
+    /// Reads the body of a response that [`HttpClient::send_streaming`] returned.
+    pub async fn read(&self, response: Response<Incoming>) -> Result<Response<Bytes>, HttpError> {
+        let (head, body) = response.into_parts();
         let body = Limited::new(body, ANSWER_LIMIT).collect().await;
         let body = body.map_err(|error| self.silent(&*error))?;
         Ok(Response::from_parts(head, body.to_bytes()))
@@ -157,11 +171,14 @@ impl Client {
 
     async fn within<T>(
         &self,
-        limit: Duration,
+        timeout: Duration,
         call: impl Future<Output = Result<T, HttpError>>,
     ) -> Result<T, HttpError> {
-        let late = |_| HttpError::Silent(self.address.clone(), format!("nothing within {limit:?}"));
-        tokio::time::timeout(limit, call).await.map_err(late)?
+        let timed_out =
+            |_| HttpError::Silent(self.address.clone(), format!("nothing within {timeout:?}"));
+        tokio::time::timeout(timeout, call)
+            .await
+            .map_err(timed_out)?
     }
 
     fn silent(&self, error: &dyn Error) -> HttpError {
@@ -169,15 +186,16 @@ impl Client {
     }
 }
 
-/// Whether a text is `HOST` or `HOST:PORT`.
+/// Returns whether `text` has the form `HOST` or `HOST:PORT`.
 fn is_server(text: &str) -> bool {
     text.parse::<Authority>().is_ok_and(|server| {
-        let has_port = server.port_u16().is_some() || server.host() == text;
-        has_port && !server.host().is_empty() && !text.contains('@')
+        let port_is_valid_or_absent = server.port_u16().is_some() || server.host() == text;
+        port_is_valid_or_absent && !server.host().is_empty() && !text.contains('@')
     })
 }
 
-/// The innermost cause, which describes the fault; the outer ones only describe the operation.
+/// Returns the message of the innermost error, which says what went wrong. The outer errors only
+/// name the operation.
 pub fn root_cause(error: &dyn Error) -> String {
     error.source().map_or_else(|| error.to_string(), root_cause)
 }
@@ -188,15 +206,16 @@ mod tests {
 
     #[test]
     fn addresses_are_read_or_refused() {
-        for good in [
+        for valid in [
             "http://127.0.0.1:4600",
             "http://[::1]:4600/",
             "http://bank",
             "unix:/run/pawl.sock",
         ] {
-            assert!(Client::new(good).is_ok(), "{good}");
+            assert!(Client::new(valid).is_ok(), "{valid}");
         }
-        for bad in [
+
+        for invalid in [
             "127.0.0.1:4600",
             "https://bank",
             "unix:pawl.sock",
@@ -205,7 +224,7 @@ mod tests {
             "http://bank:x",
             "http://bank/path",
         ] {
-            assert!(Client::new(bad).is_err(), "{bad}");
+            assert!(Client::new(invalid).is_err(), "{invalid}");
         }
     }
 }

@@ -1,18 +1,24 @@
-//! The demo: a bank that loses money without a lock and keeps it with one.
+//! The demo: a bank that loses money without a lock, and keeps it with one.
 //!
-//! It shows the purpose of a lock on a familiar resource. [`bank`] is a service whose check ("is the balance
-//! sufficient?") and write are two statements with a pause between them, so that two replicas really race. [`race`]
-//! starts replicas and sidecars as processes, runs deductions concurrently in every lock mode, and checks the results.
-//! [`load`] drives a running bank at a fixed rate. [`hold`] takes one lock and prints each step.
+//! It uses a familiar resource to show why locks are needed. There are four commands:
+//! - [`bank`] is a service that checks a balance, pauses, and then writes the new balance. The
+//!   check and the write are separate statements, so two replicas really do race.
+//! - [`race`] starts replicas and sidecars as child processes, runs concurrent deductions in every
+//!   lock mode, and checks the results.
+//! - [`load`] sends requests to a running bank at a fixed rate.
+//! - [`hold`] acquires one lock and prints each step.
 //!
 //! # Invariants
-//! - Money is whole units in an `i64`, and every sum is checked for overflow.
-//! - Every write that the bank acknowledges is recorded in the store's ledger, in the same transaction.
-//! - The race can fail: if a lock mode loses money, and if the unlocked mode does not, because then it proves nothing.
+//! - Money is counted in whole units in an `i64`, and every sum is checked for overflow.
+//! - Every deduction that the bank acknowledges is recorded in the store's ledger, in the same
+//!   transaction.
+//! - The race fails if money is lost under a lock. It also fails if no money is lost without a
+//!   lock, because such a run proves nothing.
 //!
 //! # Must not depend on
-//! Any other crate of Pawl. The demo uses Pawl only through the sidecar's HTTP API, as any application would. [`pawl`]
-//! is its client, and also the example in the documentation.
+//! Any other Pawl crate. The demo uses Pawl only through the sidecar's HTTP API, as any application
+//! would. [`pawl`] is its client for that API, and doubles as the example client in the
+//! documentation.
 
 pub mod bank;
 pub mod cli;

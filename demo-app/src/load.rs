@@ -1,8 +1,9 @@
-//! Drives a running bank at a fixed rate.
+//! `pawl-demo load`: sends deductions to a running bank at a fixed rate.
 //!
-//! The loop is open: an operation starts when it is due, whether or not the previous one was answered, and its latency
-//! counts from when it was *due*. So a stall of the server shows in the latency of all operations that were due
-//! meanwhile, instead of pausing the measurement (coordinated omission).
+//! This is an open-loop load generator. Each operation starts when it is due, even if earlier ones
+//! are still pending, and its latency is measured from when it was *due*. A server stall therefore
+//! shows up in the latency of every operation that was due during the stall, which avoids
+//! coordinated omission.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -21,10 +22,10 @@ use crate::http::{Client, HttpError};
 use crate::patience::patiently;
 use crate::units::{millis, parse_duration};
 
-/// Timeout of an operation.
 const ANSWER: Duration = Duration::from_secs(30);
 
-/// Drives a running bank at a fixed rate (open loop) and reports rate, latency and errors.
+/// Sends deductions to a running bank at a fixed rate (open loop), and reports rate, latency and
+/// errors.
 #[derive(Debug, Clone, Args)]
 #[command(after_help = "\
 EXAMPLES
@@ -42,11 +43,11 @@ pub struct Options {
     #[arg(long, default_value_t = 50, value_parser = clap::value_parser!(u32).range(1..=100_000))]
     pub rate: u32,
 
-    /// For how long
+    /// How long to run
     #[arg(long = "for", value_parser = parse_duration, default_value = "30s", value_name = "DURATION")]
     pub duration: Duration,
 
-    /// The account to withdraw from; it is opened first, with enough for all operations
+    /// The account to withdraw from. It is opened first, with enough money for all operations
     #[arg(long, default_value = "load", value_name = "USER")]
     pub user: String,
 
@@ -58,7 +59,8 @@ pub struct Options {
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(i64).range(1..=1_000_000))]
     pub amount: i64,
 
-    /// Maximum number of concurrent operations; others wait, which counts as latency
+    /// Maximum number of concurrent operations. Further operations wait, and the wait counts
+    /// towards their latency
     #[arg(long, default_value_t = 512, value_parser = clap::value_parser!(u32).range(1..=10_000))]
     pub in_flight: u32,
 
@@ -75,31 +77,38 @@ pub struct Options {
     pub json: bool,
 }
 
-/// The results of the measurement.
+/// The latencies and errors that a run has recorded.
 #[derive(Debug)]
 struct Tally {
+    /// Latencies of the successful operations, in microseconds.
     latency: Histogram<u64>,
     done: u32,
+    /// The number of failed operations, by kind of error.
     errors: BTreeMap<String, u32>,
 }
 
-/// Drives the bank until the duration has passed or `stop`, and prints the report on stdout.
+/// Runs until the duration has elapsed or `stop` is cancelled, and then prints the report to
+/// stdout.
 pub async fn run(options: &Options, stop: &CancellationToken) -> Result<(), CommandError> {
-    let nothing_done = || CommandError::Failed("not one operation was done".to_owned());
+    let none_succeeded = || CommandError::Failed("not one operation was done".to_owned());
     let clients: Result<Vec<_>, _> = options.url.iter().map(|url| Client::new(url)).collect();
     let clients = clients.map_err(usage("--url"))?;
     let planned = operations(options)?;
+
     let opened = stop.run_until_cancelled(open_accounts(options, &clients[0], planned));
-    let users = opened.await.ok_or_else(nothing_done)??;
-    let (rate, duration) = (options.rate, options.duration);
+    let users = opened.await.ok_or_else(none_succeeded)??;
+
+    let rate = options.rate;
+    let duration = options.duration;
     eprintln!("{planned} operations at {rate} a second for {duration:?} …");
 
-    let began = clock::now();
-    let schedule = (0..planned).map(|index| began + Duration::from_secs(index.into()) / rate);
+    let started_at = clock::now();
+    let schedule = (0..planned).map(|index| started_at + Duration::from_secs(index.into()) / rate);
     let targets = clients.iter().cycle().zip(users.iter().cycle());
     let results = futures::stream::iter(schedule.zip(targets))
         .then(async |(due, target)| {
-            // Even a sleep of zero waits for the timer's next millisecond, which would limit the rate.
+            // Even a zero-length sleep waits for the timer's next millisecond tick, which would cap
+            // the rate.
             if due > clock::now() {
                 tokio::time::sleep(due.left()).await;
             }
@@ -111,19 +120,22 @@ pub async fn run(options: &Options, stop: &CancellationToken) -> Result<(), Comm
             (due.elapsed(), result)
         })
         .buffer_unordered(options.in_flight as usize);
+
     let mut results = std::pin::pin!(results);
-    let mut tally = Tally {
+    let mut stats = Tally {
         latency: histogram(),
         done: 0,
         errors: BTreeMap::new(),
     };
     while let Some(result) = results.next().await {
-        tally.count(result);
+        stats.count(result);
     }
-    print(options, &tally, began.elapsed());
-    (tally.done > 0).then_some(()).ok_or_else(nothing_done)
+
+    print(options, &stats, started_at.elapsed());
+    (stats.done > 0).then_some(()).ok_or_else(none_succeeded)
 }
 
+/// Returns the number of operations in the run, which is the rate times the duration.
 fn operations(options: &Options) -> Result<u32, CommandError> {
     let planned = options.duration.saturating_mul(options.rate).as_secs();
     match u32::try_from(planned) {
@@ -134,6 +146,7 @@ fn operations(options: &Options) -> Result<u32, CommandError> {
     }
 }
 
+/// Opens the accounts with enough money for `planned` operations, and returns their user ids.
 async fn open_accounts(
     options: &Options,
     client: &Client,
@@ -144,42 +157,46 @@ async fn open_accounts(
         n => (1..=n).map(|i| format!("{}-{i}", options.user)).collect(),
     };
     let balance = (i64::from(planned) * options.amount).min(MAX_AMOUNT);
+
     for user in &users {
         let body = json!({"userId": user, "balance": balance});
         let open = async || client.post("/api/balance/init", &body, ANSWER).await;
-        let answer = patiently(options.patience, |_| true, open).await;
-        let answer = answer.map_err(failed("the bank cannot be reached"))?;
-        if !answer.status().is_success() {
-            let problem: Value = serde_json::from_slice(answer.body()).unwrap_or_default();
+        let response = patiently(options.patience, |_| true, open).await;
+        let response = response.map_err(failed("the bank cannot be reached"))?;
+
+        if !response.status().is_success() {
+            let problem: Value = serde_json::from_slice(response.body()).unwrap_or_default();
             let detail = problem["detail"].as_str().unwrap_or("no reason given");
-            let status = answer.status().as_u16();
-            let text = format!("the bank refused to open the account: {detail} ({status})");
-            return Err(CommandError::Failed(text));
+            let status = response.status().as_u16();
+            let message = format!("the bank refused to open the account: {detail} ({status})");
+            return Err(CommandError::Failed(message));
         }
     }
+
     Ok(users)
 }
 
-/// One deduction. The error is the problem's code, or that there was no answer.
+/// Sends one deduction. On failure, returns the label under which the report counts the error.
 async fn operation(options: &Options, client: &Client, user: &str) -> Result<(), String> {
     let body = json!({"userId": user, "amount": options.amount});
     let mut head = client.request(Method::POST, "/api/deduct");
     if options.reconnect {
         head = head.header("connection", "close");
     }
+
     match client.send(head, &body, ANSWER).await {
-        Ok(answer) if answer.status().is_success() => Ok(()),
-        Ok(answer) => {
-            let problem: Value = serde_json::from_slice(answer.body()).unwrap_or_default();
+        Ok(response) if response.status().is_success() => Ok(()),
+        Ok(response) => {
+            let problem: Value = serde_json::from_slice(response.body()).unwrap_or_default();
             let code = problem["code"].as_str().unwrap_or("unknown");
-            Err(format!("{} {code}", answer.status().as_u16()))
+            Err(format!("{} {code}", response.status().as_u16()))
         }
         Err(HttpError::Connect(..)) => Err("cannot connect".to_owned()),
         Err(_) => Err("no answer".to_owned()),
     }
 }
 
-/// Values from a microsecond to an hour, with three significant digits.
+/// Creates a histogram for values from one microsecond to one hour, with three significant digits.
 fn histogram() -> Histogram<u64> {
     Histogram::new_with_max(3_600_000_000, 3)
         .expect("an hour in microseconds with three digits is in range")
@@ -198,30 +215,40 @@ impl Tally {
     }
 }
 
-fn print(options: &Options, tally: &Tally, took: Duration) {
-    let (done, seconds) = (tally.done, took.as_secs_f64());
-    let issued = done + tally.errors.values().sum::<u32>();
+fn print(options: &Options, stats: &Tally, elapsed: Duration) {
+    let done = stats.done;
+    let seconds = elapsed.as_secs_f64();
+    let issued = done + stats.errors.values().sum::<u32>();
     let rate = (f64::from(done) / seconds * 10.0).round() / 10.0;
-    let at = |q: f64| millis(Duration::from_micros(tally.latency.value_at_quantile(q)));
-    let [p50, p90, p99, max] = [0.5, 0.9, 0.99, 1.0].map(at);
+    let quantile_ms = |q: f64| millis(Duration::from_micros(stats.latency.value_at_quantile(q)));
+    let [p50, p90, p99, max] = [0.5, 0.9, 0.99, 1.0].map(quantile_ms);
+
     if options.json {
         let report = json!({
-            "operations": issued, "done": done, "seconds": millis(took) / 1000.0,
-            "targetRate": options.rate, "achievedRate": rate, "errors": tally.errors,
-            "p50Ms": p50, "p90Ms": p90, "p99Ms": p99, "maxMs": max,
+            "operations": issued,
+            "done": done,
+            "seconds": millis(elapsed) / 1000.0,
+            "targetRate": options.rate,
+            "achievedRate": rate,
+            "errors": stats.errors,
+            "p50Ms": p50,
+            "p90Ms": p90,
+            "p99Ms": p99,
+            "maxMs": max,
         });
         println!("{report}");
         return;
     }
+
     println!("operations  {issued} issued, {done} done in {seconds:.1} s");
     println!("rate        {rate} a second of {} asked for", options.rate);
     println!(
         "latency     p50 {p50} ms, p90 {p90} ms, p99 {p99} ms, max {max} ms (from when it was due)"
     );
-    if tally.errors.is_empty() {
+    if stats.errors.is_empty() {
         println!("errors      none");
     }
-    for (kind, count) in &tally.errors {
+    for (kind, count) in &stats.errors {
         println!("errors      {count} × {kind}");
     }
 }
@@ -260,15 +287,17 @@ mod tests {
 
     #[test]
     fn only_what_was_done_counts_as_latency() {
-        let mut tally = Tally {
+        let mut stats = Tally {
             latency: histogram(),
             done: 0,
             errors: BTreeMap::new(),
         };
-        tally.count((Duration::from_millis(10), Ok(())));
-        tally.count((Duration::from_secs(9), Err("503 lock_held".to_owned())));
-        assert_eq!((tally.done, tally.latency.len()), (1, 1));
-        assert!(tally.latency.max() < 11_000);
-        assert_eq!(tally.errors["503 lock_held"], 1);
+
+        stats.count((Duration::from_millis(10), Ok(())));
+        stats.count((Duration::from_secs(9), Err("503 lock_held".to_owned())));
+
+        assert_eq!((stats.done, stats.latency.len()), (1, 1));
+        assert!(stats.latency.max() < 11_000);
+        assert_eq!(stats.errors["503 lock_held"], 1);
     }
 }

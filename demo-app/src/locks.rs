@@ -1,4 +1,5 @@
-//! The source of locks for the commands of this program: a running sidecar, or one that the command starts.
+//! Provides the commands with locks, either from a sidecar that is already running or from one that
+//! the command starts itself.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -10,39 +11,42 @@ use crate::pawl::{Pawl, Terms};
 use crate::sidecar::{Policy, Sidecars, backend::Backend};
 use crate::units::{parse_duration, parse_switch};
 
-/// The default address of a sidecar.
 const SIDECAR: &str = "http://127.0.0.1:4600";
-/// The policy of a sidecar that this program starts. It is the same in every program, so that they exclude each other.
+/// The policy name for a sidecar that this program starts. Every process uses the same name, so
+/// that their locks exclude each other.
 const OWN_POLICY: &str = "bank";
-/// The ttl of its leases. It is short, because a Redlock node counts only once it has run for longer than the longest
-/// ttl.
+/// The default lease ttl for a sidecar that this program starts.
 const TTL: Duration = Duration::from_secs(10);
+/// The default lease ttl with Redlock. It is short because a Redlock node counts towards the quorum
+/// only after it has been up for longer than the maximum ttl.
 const REDLOCK_TTL: Duration = Duration::from_secs(3);
 
 /// How a lease is renewed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum Renew {
-    /// The sidecar renews until the release.
+    /// The sidecar renews the lease until it is released.
     Auto,
     /// The lease is not renewed and expires after its ttl.
     Manual,
 }
 
-/// The options for locks.
+/// The options that select a sidecar and configure its locks.
 #[derive(Debug, Clone, Args)]
 #[command(next_help_heading = "Locks")]
 #[group(skip)]
 pub struct Options {
-    /// The sidecar's address, http://HOST:PORT or unix:/PATH. Default: port 4600 of this machine
+    /// The sidecar's address, http://HOST:PORT or unix:/PATH. Default: port 4600 on this machine
     #[arg(long, env = "PAWL_URL", value_name = "URL")]
     pub sidecar: Option<String>,
 
-    /// Without a sidecar's address: start a sidecar that stores its locks in Redis, and end it with this process
+    /// If no sidecar address is given, start a sidecar that stores its locks in Redis and exits
+    /// with this process
     #[arg(long, env = "USE_REDIS_LOCK", value_parser = parse_switch, num_args = 0..=1, require_equals = true,
           default_value = "false", default_missing_value = "true", value_name = "true|false")]
     pub use_redis_lock: bool,
 
-    /// The Redis of that sidecar; three, five or more, separated by commas, form a Redlock
+    /// The Redis server for --use-redis-lock. Three, five or more comma-separated URLs select
+    /// Redlock
     #[arg(
         long,
         env = "REDIS_URL",
@@ -52,19 +56,20 @@ pub struct Options {
     )]
     pub redis_url: String,
 
-    /// The program of that sidecar. Default: pawl-sidecar beside this program or on the PATH
+    /// The sidecar executable for --use-redis-lock. Default: pawl-sidecar next to this program or
+    /// on the PATH
     #[arg(long, env = "PAWL_SIDECAR_BIN", value_name = "PATH")]
     pub sidecar_bin: Option<PathBuf>,
 
-    /// The policy of the locks; `-` is the only policy of the sidecar
+    /// The lock policy to use; `-` selects the sidecar's only policy
     #[arg(long, env = "PAWL_POLICY", default_value = "-", value_name = "NAME")]
     pub policy: String,
 
-    /// The file with the bearer token, for a policy that requires one
+    /// The file that contains the bearer token, if the policy requires one
     #[arg(long, env = "PAWL_TOKEN_FILE", value_name = "FILE")]
     pub token_file: Option<PathBuf>,
 
-    /// The lease's time to live. Default: that of the policy
+    /// The lease's time to live. Default: the policy's ttl
     #[arg(long, env = "LOCK_TTL", value_parser = parse_duration, value_name = "DURATION")]
     pub lock_ttl: Option<Duration>,
 
@@ -72,19 +77,19 @@ pub struct Options {
     #[arg(long, env = "LOCK_WAIT", value_parser = parse_duration, default_value = "10s", value_name = "DURATION")]
     pub lock_wait: Duration,
 
-    /// How leases are renewed. Default: as in the policy
+    /// How leases are renewed. Default: the policy's setting
     #[arg(long, env = "LOCK_RENEW", value_enum)]
     pub lock_renew: Option<Renew>,
 }
 
-/// A connected sidecar.
+/// A sidecar client, together with the options that a command acquires its locks with.
 #[derive(Debug)]
 pub struct Locks {
-    /// Its client.
+    /// The client for the selected policy.
     pub pawl: Pawl,
-    /// The terms of each lock.
+    /// The options to send with each acquire.
     pub terms: Terms,
-    /// Its process, if this program started it.
+    /// The sidecar's process, if this program started it.
     child: Option<Sidecars>,
 }
 
@@ -98,41 +103,47 @@ impl Locks {
 }
 
 impl Options {
-    /// The address that the user gave.
+    /// Returns the sidecar address that the user specified. An empty string counts as unset.
     fn named(&self) -> Option<&str> {
         self.sidecar.as_deref().filter(|url| !url.is_empty())
     }
 
-    /// Whether the user requested locks of a sidecar.
+    /// Returns whether the user either specified a sidecar or requested that one be started.
     pub fn are_wanted(&self) -> bool {
         self.use_redis_lock || self.named().is_some()
     }
 
-    /// Starts the sidecar if necessary. `owner` is the name that other clients see.
+    /// Creates the client, after starting a sidecar if necessary. `owner` is the display name that
+    /// other clients see.
     pub async fn open(&self, owner: &str) -> Result<Locks, CommandError> {
         let name = &self.policy;
-        let is_name = |b: u8| b.is_ascii_alphanumeric() || b"-.".contains(&b);
-        if name.is_empty() || !name.bytes().all(is_name) {
-            let text = format!("--policy: `{name}` is not the name of a policy");
-            return Err(CommandError::Usage(text));
+        let is_name_byte = |b: u8| b.is_ascii_alphanumeric() || b"-.".contains(&b);
+        if name.is_empty() || !name.bytes().all(is_name_byte) {
+            let message = format!("--policy: `{name}` is not the name of a policy");
+            return Err(CommandError::Usage(message));
         }
+
         let child = match self.named() {
             None if self.use_redis_lock => Some(self.start(owner).await?),
             _ => None,
         };
+
         let url = child.as_ref().map(|child| child.urls[0].as_str());
         let pawl = Pawl::new(url.or(self.named()).unwrap_or(SIDECAR), name);
         let pawl = pawl.map_err(usage("--sidecar"))?;
         let pawl = pawl.with_token_file(self.token_file.clone());
+
         let terms = Terms {
             ttl: self.lock_ttl,
             wait: Some(self.lock_wait),
             owner: Some(owner.to_owned()),
             auto_renew: self.lock_renew.map(|renew| renew == Renew::Auto),
         };
+
         Ok(Locks { pawl, terms, child })
     }
 
+    /// Starts a sidecar that stores its locks at `REDIS_URL`.
     async fn start(&self, owner: &str) -> Result<Sidecars, CommandError> {
         let backend = Backend::of_redis(&self.redis_url);
         let is_redlock = backend.kind == "redlock";
@@ -148,14 +159,17 @@ impl Options {
             max_ttl: self.lock_ttl.unwrap_or(ttl).max(ttl),
             max_wait: self.lock_wait.max(Duration::from_mins(1)),
         };
+
         let program = self.sidecar_bin.as_deref();
         let child = Sidecars::start(program, &policy, &[owner.to_owned()], None).await?;
+
         let url = &child.urls[0];
         tracing::info!(
             url,
             ?backend,
-            "started a pawl-sidecar; it ends with this process"
+            "started a pawl-sidecar that exits with this process"
         );
+
         Ok(child)
     }
 }

@@ -1,4 +1,4 @@
-//! `pawl-demo`; see the library.
+//! The entry point of `pawl-demo`. The implementation is in the library crate.
 
 use std::process::ExitCode;
 

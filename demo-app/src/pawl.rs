@@ -1,21 +1,36 @@
-//! A client of the Pawl sidecar: everything that a program needs to hold a lock.
+//! A client for the Pawl sidecar, with everything that a program needs to hold a lock.
 //!
 //! ```no_run
-//! # use pawl_demo::pawl::{Pawl, PawlError, Terms};
-//! # async fn change(token: u64) -> Result<(), std::io::Error> { Ok(()) }
+//! # use pawl_demo::pawl::{AcquireOptions, PawlClient, PawlError};
+//! # async fn update_account(token: u64) -> Result<(), std::io::Error> { Ok(()) }
 //! # async fn example() -> Result<(), Box<dyn std::error::Error>> {
-//! let pawl = Pawl::new("http://127.0.0.1:4600", "payments")?;
-//! let lease = pawl.acquire(&["account/42"], &Terms::default()).await?; // an error is never a grant
-//! let outcome = if lease.is_held() { Some(change(lease.token()).await) } else { None };
-//! let released = pawl.release(&lease).await; // after any outcome, so no `?` before it
-//! if let Err(PawlError::Lost { reason }) = released { /* another holder may have interfered: check the outcome */ }
+//! let pawl = PawlClient::new("http://127.0.0.1:4600", "payments")?;
+//!
+//! // An error never means that the lock was granted.
+//! let lease = pawl.acquire(&["account/42"], &AcquireOptions::default()).await?;
+//!
+//! // Do not use `?` here: the lease must be released even if the update fails.
+//! let result = if lease.is_held() {
+//!     Some(update_account(lease.token()).await)
+//! } else {
+//!     None
+//! };
+//!
+//! if let Err(PawlError::Lost { reason }) = pawl.release(&lease).await {
+//!     // Another holder may have interfered, so verify the result.
+//! }
 //! # Ok(()) }
 //! ```
 //!
-//! Four rules make it safe. A missing answer is not a grant. A lease ends by the *local* clock, counted from before the
-//! request. The fencing token is sent with the write, so that the store can refuse a late one. A release that is
-//! answered with 410 means that the lock had been lost. Run all of it in a task that is not cancelled: a lease that is
-//! never released remains until its idle limit or `maxHold`, or until its `ttl` if it is renewed manually.
+//! Four rules make this safe:
+//! 1. A request that gets no response is not a grant.
+//! 2. A lease expires by the *local* clock, counted from before the request was sent.
+//! 3. Every write carries the fencing token, so that the store can reject a late write.
+//! 4. A 410 response to a release means that the lock had already been lost.
+//!
+//! Run the whole sequence in a task that is never cancelled. A lease that is not released stays in
+//! place until it reaches its idle limit or `maxHold`, or until its `ttl` expires if it is renewed
+//! manually.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -36,12 +51,13 @@ pub use lease::Lease;
 pub use stream::{Event, Stream};
 pub use terms::Terms;
 
-/// The time for an answer, in addition to the time that a call may wait in the queue.
+/// How long to wait for a response, on top of the time that the request may spend in the queue.
 const ANSWER: Duration = Duration::from_secs(5);
-/// The pause between two checks of the backend while a call waits: the first and the longest.
+/// The initial interval between backend checks while an acquire is waiting.
 const LOOK: Duration = Duration::from_millis(300);
+/// The interval doubles after each check that finds no outage, up to this maximum.
 const LONGEST_LOOK: Duration = Duration::from_secs(5);
-/// All characters except letters, digits and `._:/@-`, which keys may contain unescaped.
+/// The characters to percent-encode in a key: everything except letters, digits and `._:/@-`.
 const NOT_IN_KEY: &AsciiSet = &NON_ALPHANUMERIC
     .remove(b'.')
     .remove(b'_')
@@ -50,7 +66,7 @@ const NOT_IN_KEY: &AsciiSet = &NON_ALPHANUMERIC
     .remove(b'@')
     .remove(b'-');
 
-/// A client of the sidecar for one policy.
+/// A sidecar client that is bound to one policy.
 #[derive(Debug)]
 pub struct Pawl {
     sidecar: Client,
@@ -59,7 +75,8 @@ pub struct Pawl {
 }
 
 impl Pawl {
-    /// A client of the sidecar at `address` (`http://HOST:PORT` or `unix:/PATH`) for `policy`.
+    /// Creates a client for `policy` on the sidecar at `address` (`http://HOST:PORT` or
+    /// `unix:/PATH`).
     pub fn new(address: &str, policy: &str) -> Result<Self, HttpError> {
         let sidecar = Client::new(address)?;
         Ok(Self {
@@ -69,108 +86,133 @@ impl Pawl {
         })
     }
 
-    /// Sends the bearer token in this file, for a policy with `auth: Token`. The file is read for each call, because it
-    /// is small and may be created after this process has started.
+    /// Sets the file that contains the bearer token, for a policy with `auth: Token`. The file is
+    /// read on every request, because it is small and may be created after this process has
+    /// started.
     #[must_use]
     pub fn with_token_file(self, token_file: Option<PathBuf>) -> Self {
         Self { token_file, ..self }
     }
 
-    /// Acquires all of `keys` or none, and waits in the queue for `terms.wait`. If cancelled, it gives up its place.
-    pub async fn acquire(&self, keys: &[&str], terms: &Terms) -> Result<Lease, PawlError> {
+    /// Acquires either all of `keys` or none of them, waiting in the queue for up to
+    /// `options.wait`. Dropping the future leaves the queue.
+    pub async fn acquire(&self, keys: &[&str], options: &Terms) -> Result<Lease, PawlError> {
         let (path, body) = match keys {
-            [key] => (self.path(key), terms.body(None)),
-            keys => (self.list(), terms.body(Some(keys))),
+            [key] => (self.path(key), options.body(None)),
+            keys => (self.list(), options.body(Some(keys))),
         };
-        let asked = clock::now();
+
+        let sent_at = clock::now();
         let grant = self
-            .call(Method::POST, &path, &body, terms.wait.unwrap_or_default())
+            .call(Method::POST, &path, &body, options.wait.unwrap_or_default())
             .await?;
-        Lease::granted(keys, &grant, asked).ok_or(PawlError::Strange("a grant without its terms"))
+
+        Lease::granted(keys, &grant, sent_at).ok_or(PawlError::Strange("a grant without its terms"))
     }
 
-    /// Like [`Pawl::acquire`], but gives up its place if the backend is unavailable. Otherwise a waiting caller learns
-    /// of that only at the end of its wait, because the backend may recover in time.
+    /// Like [`PawlClient::acquire`], but leaves the queue and fails early if the backend is
+    /// unavailable. A plain acquire reports an outage only when its wait times out, because the
+    /// backend may recover before then.
     pub async fn acquire_if_reachable(
         &self,
         keys: &[&str],
-        terms: &Terms,
+        options: &Terms,
     ) -> Result<Lease, PawlError> {
         tokio::select! {
             biased;
-            lease = self.acquire(keys, terms) => lease,
+            lease = self.acquire(keys, options) => lease,
             error = self.unreachable(keys) => Err(error),
         }
     }
 
-    /// Checks the first key repeatedly, and returns when the backend was unavailable twice in a row.
+    /// Polls the first key, and returns the error once the backend has been unavailable for two
+    /// polls in a row.
     async fn unreachable(&self, keys: &[&str]) -> PawlError {
-        let (mut pause, mut is_away) = (LOOK, false);
+        let mut interval = LOOK;
+        let mut was_unavailable = false;
+
         loop {
-            tokio::time::sleep(pause).await;
+            tokio::time::sleep(interval).await;
+
             match self.holder(keys.first().unwrap_or(&"")).await {
                 Err(error @ PawlError::Unavailable { .. }) => {
-                    if is_away {
+                    if was_unavailable {
                         return error;
                     }
-                    (pause, is_away) = (LOOK, true);
+                    interval = LOOK;
+                    was_unavailable = true;
                 }
-                _ => (pause, is_away) = ((pause * 2).min(LONGEST_LOOK), false),
+                _ => {
+                    interval = (interval * 2).min(LONGEST_LOOK);
+                    was_unavailable = false;
+                }
             }
         }
     }
 
-    /// Extends a lease by its ttl, or returns that it was lost. Without an answer, the old deadline remains.
+    /// Extends a lease by its ttl, or fails with [`PawlError::Lost`]. After any error, the lease
+    /// keeps its previous deadline.
     pub async fn renew(&self, lease: &mut Lease) -> Result<(), PawlError> {
-        let asked = clock::now();
+        let sent_at = clock::now();
         let path = format!("/v1/leases/{}/renew", lease.id);
-        let renewed = self
+        let renewal = self
             .call(Method::POST, &path, &json!({}), Duration::ZERO)
             .await?;
-        let expires_in = renewed["expiresInMs"].as_u64().map(Duration::from_millis);
+
+        let expires_in = renewal["expiresInMs"].as_u64().map(Duration::from_millis);
         lease.deadline =
-            asked + expires_in.ok_or(PawlError::Strange("a renewal without its end"))?;
+            sent_at + expires_in.ok_or(PawlError::Strange("a renewal without its end"))?;
         Ok(())
     }
 
-    /// Releases a lease. [`PawlError::Lost`] means that it had been lost before: another holder may have had the lock
-    /// while this one still worked. The call is repeated if there is no answer.
+    /// Releases a lease, retrying up to twice if there is no response.
+    ///
+    /// [`PawlError::Lost`] means that the lease had already been lost, so another holder may have
+    /// had the lock while the caller was still working.
     pub async fn release(&self, lease: &Lease) -> Result<(), PawlError> {
         let path = format!("/v1/leases/{}", lease.id);
-        // The same key for every attempt, so that a repeated release whose first answer was lost is not reported as
-        // lost.
-        let once = format!("{:032x}", rand::random::<u128>());
-        let mut tries = 0;
+        // All attempts share one idempotency key. Otherwise, if the first response went missing,
+        // the retry would find no lease and report the lock as lost.
+        let idempotency_key = format!("{:032x}", rand::random::<u128>());
+        let mut retries = 0;
+
         loop {
             let head = self.request(Method::DELETE, &path);
-            let head = head.header("idempotency-key", &once);
+            let head = head.header("idempotency-key", &idempotency_key);
             match self.sidecar.send(head, &Value::Null, ANSWER).await {
-                Ok(answer) => return error::check(&answer).map(drop),
-                Err(e) if tries == 2 => return Err(e.into()),
-                Err(_) => tries += 1,
+                Ok(response) => return error::check(&response).map(drop),
+                Err(error) if retries == 2 => return Err(error.into()),
+                Err(_) => retries += 1,
             }
         }
     }
 
-    /// Acquires a key and holds it while the returned stream exists. The stream reports the state of the lock.
-    pub async fn stream(&self, key: &str, terms: &Terms) -> Result<Stream, PawlError> {
+    /// Acquires a key and holds it until the returned stream is dropped. The stream reports changes
+    /// in the state of the lock.
+    pub async fn stream(&self, key: &str, options: &Terms) -> Result<Stream, PawlError> {
         let head = self.request(Method::POST, &self.path(key));
         let head = head.header("accept", "text/event-stream");
-        let limit = ANSWER + terms.wait.unwrap_or_default();
-        let answer = self.sidecar.open(head, &terms.body(None), limit).await?;
-        if answer.status() == StatusCode::OK {
-            return Ok(Stream::new(answer.into_body()));
+
+        let timeout = ANSWER + options.wait.unwrap_or_default();
+        let response = self
+            .sidecar
+            .open(head, &options.body(None), timeout)
+            .await?;
+
+        if response.status() == StatusCode::OK {
+            return Ok(Stream::new(response.into_body()));
         }
-        error::check(&self.sidecar.read(answer).await?)?;
+
+        error::check(&self.sidecar.read(response).await?)?;
         Err(PawlError::Strange("a success without a stream"))
     }
 
-    /// The holder of `key`, since when it has held it, and the number of waiters.
+    /// Fetches the state of `key`: who holds it, since when, and how many callers are waiting.
     pub async fn holder(&self, key: &str) -> Result<Value, PawlError> {
         self.get(&self.path(key)).await
     }
 
-    /// The leases, holds and waiters of this sidecar.
+    /// Lists the sidecar's leases, holds and waiters for this policy.
     pub async fn locks(&self) -> Result<Value, PawlError> {
         self.get(&self.list()).await
     }
@@ -188,6 +230,8 @@ impl Pawl {
             .await
     }
 
+    /// Sends a request and returns the JSON body of the response. `wait` is how long the request
+    /// may spend in the queue.
     async fn call(
         &self,
         method: Method,
@@ -199,7 +243,7 @@ impl Pawl {
         error::check(&self.sidecar.send(head, body, wait + ANSWER).await?)
     }
 
-    /// The head of a request, with the pod's token if there is one.
+    /// Starts building a request, and adds the pod's bearer token if there is one.
     fn request(&self, method: Method, path: &str) -> Builder {
         let head = self.sidecar.request(method, path);
         match self.token_file.as_ref().map(std::fs::read_to_string) {

@@ -1,7 +1,7 @@
-//! The race: concurrent deductions from one account, by replicas of the bank, in every lock mode.
+//! `pawl-demo race`: bank replicas deduct from one account concurrently, once for each lock mode.
 //!
-//! [`stage`] starts the sidecars and [`banks`] the replicas. A [`round`] sends the deductions and judges the result.
-//! [`report`] and [`chart`] show all rounds.
+//! [`environment`] starts the sidecars, and [`banks`] starts the replicas. Each [`round`] sends the
+//! deductions and checks the result. [`report`] and [`chart`] present the results of all rounds.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -28,42 +28,52 @@ use stage::Stage;
 
 /// Concurrent deductions per replica in the large round.
 const PER_REPLICA: usize = 4;
-/// How often the unlocked mode may try to lose money. Each time the pause between read and write doubles.
+/// How many times the unlocked mode is run before concluding that it loses no money. Each retry
+/// doubles the pause between the read and the write.
 const TRIES: u32 = 4;
 
-/// Runs the race and shows its results. It fails if a lock mode loses money, or if the unlocked mode does not.
+/// Runs the race and reports its results. Fails if money is lost under a lock, or if none is lost
+/// without one.
 pub async fn run(options: &Options, stop: &CancellationToken) -> Result<(), CommandError> {
     let backend = Backend::parse(&options.backend)?;
-    let page = options.serve.map(serve::check).transpose()?;
-    let stage = unless_stopped(stop, Stage::start(options, &backend)).await?;
-    let outcome = show(&stage, page, stop).await;
-    stage.sidecars.supervisor.stop().await;
-    outcome
+    let page_address = options.serve.map(serve::check).transpose()?;
+
+    let env = unless_stopped(stop, Stage::start(options, &backend)).await?;
+    let result = show(&env, page_address, stop).await;
+    env.sidecars.supervisor.stop().await;
+    result
 }
 
+/// Runs all rounds, prints and saves the results, and then serves the live page if one was
+/// requested.
 async fn show(
-    stage: &Stage<'_>,
-    page: Option<SocketAddr>,
+    env: &Stage<'_>,
+    page_address: Option<SocketAddr>,
     stop: &CancellationToken,
 ) -> Result<(), CommandError> {
-    let report = Report::new(stage, unless_stopped(stop, all_modes(stage)).await?);
+    let report = Report::new(env, unless_stopped(stop, all_modes(env)).await?);
+
     println!("\n{}\n", report.table());
     let json = format!("{:#}\n", report.json());
     for (name, text) in [("race.json", json), ("race.svg", chart::draw(&report))] {
-        let path = stage.options.out.join(name);
+        let path = env.options.out.join(name);
         std::fs::write(&path, text).map_err(failed(path.display()))?;
         println!("{}", path.display());
     }
-    if let Some(address) = page {
-        serve::run(stage, address, stop).await?;
+
+    if let Some(address) = page_address {
+        serve::run(env, address, stop).await?;
     }
+
     if report.failures.is_empty() {
         return Ok(());
     }
-    let text = format!("the race failed; the logs are in {}", stage.logs.display());
-    Err(CommandError::Failed(text))
+
+    let message = format!("the race failed; the logs are in {}", env.logs.display());
+    Err(CommandError::Failed(message))
 }
 
+/// Runs `work`, but fails if `stop` is cancelled first.
 async fn unless_stopped<T>(
     stop: &CancellationToken,
     work: impl Future<Output = Result<T, CommandError>>,
@@ -72,41 +82,51 @@ async fn unless_stopped<T>(
     stop.run_until_cancelled(work).await.unwrap_or_else(stopped)
 }
 
-async fn all_modes(stage: &Stage<'_>) -> Result<Vec<Round>, CommandError> {
-    stage.wait_for_the_backend().await?;
-    let mut all = Vec::new();
+/// Runs the rounds of every lock mode.
+async fn all_modes(env: &Stage<'_>) -> Result<Vec<Round>, CommandError> {
+    env.wait_for_the_backend().await?;
+
+    let mut all_rounds = Vec::new();
     for mode in LockMode::ALL {
-        let mut think = stage.options.think;
-        let mut rounds = two_rounds(stage, mode, think).await?;
+        let mut think = env.options.think;
+        let mut rounds = two_rounds(env, mode, think).await?;
+
+        // Without a lock, updates are lost only if deductions overlap, so widen the window until
+        // they do.
         for _ in 1..TRIES {
             if mode != LockMode::None || rounds.iter().all(|round| round.lost_updates > 0) {
                 break;
             }
+
             think = think.max(Duration::from_millis(5)) * 2;
-            stage.say(&format!("no update was lost; again with --think {think:?}"));
-            rounds = two_rounds(stage, mode, think).await?;
+            env.say(&format!("no update was lost; again with --think {think:?}"));
+            rounds = two_rounds(env, mode, think).await?;
         }
-        all.extend(rounds);
+
+        all_rounds.extend(rounds);
     }
-    Ok(all)
+
+    Ok(all_rounds)
 }
 
-/// A round with two deductions, and a round with many.
+/// Runs a small round with two deductions on two replicas, and a large round on all replicas.
 async fn two_rounds(
-    stage: &Stage<'_>,
+    env: &Stage<'_>,
     mode: LockMode,
     think: Duration,
 ) -> Result<Vec<Round>, CommandError> {
-    let many = usize::from(stage.options.replicas);
-    let banks = Banks::start(stage, mode, think, &vec![None; many]).await?;
+    let replica_count = usize::from(env.options.replicas);
+    let banks = Banks::start(env, mode, think, &vec![None; replica_count]).await?;
+
     let mut rounds = Vec::new();
-    for (replicas, operations) in [(2, 2), (many, many * PER_REPLICA)] {
-        // The accounts of all runs and rounds differ, because they may share a store.
-        let user = format!("{}-{}-{replicas}-{think:?}", stage.name, mode.name());
+    for (replicas, operations) in [(2, 2), (replica_count, replica_count * PER_REPLICA)] {
+        // Each run and round gets its own account, because they may share a store.
+        let user = format!("{}-{}-{replicas}-{think:?}", env.name, mode.name());
         let round = Round::play(&banks.replicas[..replicas], mode, operations, &user).await?;
-        stage.say(&round.to_string());
+        env.say(&round.to_string());
         rounds.push(round);
     }
+
     banks.supervisor.stop().await;
     Ok(rounds)
 }

@@ -1,6 +1,8 @@
-//! The sidecars that this program starts: those of the race, and that of a command with `USE_REDIS_LOCK=true`.
+//! Starts sidecars as child processes, for the race and for commands that run with
+//! `USE_REDIS_LOCK=true`.
 //!
-//! They read a policy file, as a user would write it. Only the sidecar judges that file, by `pawl-sidecar --check`.
+//! The sidecars read a policy file like one that a user would write. The demo leaves the validation
+//! of that file to `pawl-sidecar --check`.
 
 use std::fs::{self, File};
 use std::io::{self, Write};
@@ -23,118 +25,135 @@ use folder::Folder;
 
 const PROGRAM: &str = "pawl-sidecar";
 
-/// A policy. The sidecar's defaults apply to everything else.
+/// The policy settings that the demo chooses. The sidecar's defaults apply to everything else.
 #[derive(Debug)]
 pub struct Policy<'a> {
-    /// Its name.
+    /// The name that clients use in request paths.
     pub name: &'a str,
-    /// Its namespace. Policies with the same name and namespace share their locks.
+    /// The policy's namespace. Policies with the same name and namespace share their locks.
     pub namespace: &'a str,
-    /// The place of its locks.
+    /// Where the locks are stored.
     pub backend: &'a Backend,
-    /// The default ttl of leases.
+    /// The ttl of a lease whose caller does not request one.
     pub ttl: Duration,
-    /// The longest ttl that a caller may request. A Redlock node counts only once it has run for longer than this.
+    /// The maximum ttl that a caller may request. A Redlock node counts towards the quorum only
+    /// after it has been up for longer than this.
     pub max_ttl: Duration,
-    /// The longest wait that a caller may request.
+    /// The maximum wait that a caller may request.
     pub max_wait: Duration,
 }
 
-/// Running sidecars that serve one policy.
+/// A group of running sidecars that serve the same policy.
 #[derive(Debug)]
 pub struct Sidecars {
-    /// `http://HOST:PORT` of each one's API. It stays the same when the sidecar is restarted.
+    /// The API address of each sidecar, as `http://HOST:PORT`. It does not change when a sidecar is
+    /// restarted.
     pub urls: Vec<String>,
-    /// Their processes.
+    /// The supervisor of the sidecar processes.
     pub supervisor: Supervisor,
     _folder: Folder,
 }
 
 impl Sidecars {
-    /// Starts a sidecar for each identity, and waits until all are ready. Their backend may still be unavailable.
-    /// Without a directory for `logs`, the logs are temporary.
+    /// Starts one sidecar for each identity, and waits until all are ready. Their backend may still
+    /// be unavailable at that point.
+    ///
+    /// If `log_dir` is `None`, the logs are written to a temporary directory.
     pub async fn start(
-        program: Option<&Path>,
+        executable: Option<&Path>,
         policy: &Policy<'_>,
         identities: &[String],
-        logs: Option<&Path>,
+        log_dir: Option<&Path>,
     ) -> Result<Self, CommandError> {
-        let path = find(program)?;
-        let folder = Folder::new().map_err(failed("no temporary directory"))?;
-        let [policies, secrets] = ["policies", "secrets"].map(|name| folder.path().join(name));
-        let written = policy.write(&policies, &secrets);
-        written.map_err(failed("the policy cannot be written"))?;
-        check(&path, &policies, policy.backend.option).await?;
+        let path = find(executable)?;
 
-        let logs = logs.unwrap_or(folder.path());
-        let (mut urls, mut programs) = (Vec::new(), Vec::new());
+        let scratch_dir = Folder::new().map_err(failed("no temporary directory"))?;
+        let policy_dir = scratch_dir.path().join("policies");
+        let secrets_dir = scratch_dir.path().join("secrets");
+        policy
+            .write(&policy_dir, &secrets_dir)
+            .map_err(failed("the policy cannot be written"))?;
+        check(&path, &policy_dir, policy.backend.option).await?;
+
+        let log_dir = log_dir.unwrap_or(scratch_dir.path());
+        let mut urls = Vec::new();
+        let mut programs = Vec::new();
         for (number, identity) in (1..).zip(identities) {
-            let (listen, admin) = (free_address()?, free_address()?);
+            let listen = free_address()?;
+            let admin = free_address()?;
             urls.push(format!("http://{listen}"));
             programs.push(Program {
                 name: format!("sidecar {number}"),
                 path: path.clone(),
                 command: None,
                 variables: vec![
-                    ("PAWL_POLICIES", policies.display().to_string()),
-                    ("PAWL_SECRETS", secrets.display().to_string()),
+                    ("PAWL_POLICIES", policy_dir.display().to_string()),
+                    ("PAWL_SECRETS", secrets_dir.display().to_string()),
                     ("PAWL_LISTEN", listen.to_string()),
                     ("PAWL_ADMIN", admin.to_string()),
                     ("PAWL_IDENTITY", identity.clone()),
                 ],
                 probe: admin,
-                log: logs.join(format!("sidecar-{number}.log")),
+                log: log_dir.join(format!("sidecar-{number}.log")),
             });
         }
+
         Ok(Self {
             urls,
             supervisor: Supervisor::start(programs).await?,
-            _folder: folder,
+            _folder: scratch_dir,
         })
     }
 }
 
-/// The sidecar's program: the named one, else the one beside this program, else the one on the PATH.
-fn find(named: Option<&Path>) -> Result<PathBuf, CommandError> {
-    let beside = std::env::current_exe().map(|own| own.with_file_name(PROGRAM));
+/// Locates the sidecar executable. Without an `explicit` path, it searches next to this program and
+/// then on the PATH.
+fn find(explicit: Option<&Path>) -> Result<PathBuf, CommandError> {
+    let sibling = std::env::current_exe().map(|current| current.with_file_name(PROGRAM));
     let path = std::env::var_os("PATH").unwrap_or_default();
-    let on_path = std::env::split_paths(&path).map(|folder| folder.join(PROGRAM));
-    let mut usual = beside.into_iter().chain(on_path);
-    let found = match named {
-        // Absolute, because a bare name would be looked up on the PATH.
-        Some(named) => named.canonicalize().ok(),
-        None => usual.find(|program| program.is_file()),
+    let on_path = std::env::split_paths(&path).map(|dir| dir.join(PROGRAM));
+    let mut candidates = sibling.into_iter().chain(on_path);
+
+    let found = match explicit {
+        // Make the path absolute, because a bare file name would be looked up on the PATH.
+        Some(explicit) => explicit.canonicalize().ok(),
+        None => candidates.find(|program| program.is_file()),
     };
+
     found.ok_or_else(|| {
-        let place = named.map(|named| format!("at {}", named.display()));
-        let place = place.unwrap_or("beside this program or on the PATH".to_owned());
+        let location = explicit.map(|explicit| format!("at {}", explicit.display()));
+        let location = location.unwrap_or("beside this program or on the PATH".to_owned());
         CommandError::Usage(format!(
-            "there is no pawl-sidecar {place}; build it with `cargo build --release -p pawl-sidecar`, or name it with --sidecar-bin"
+            "there is no pawl-sidecar {location}; build it with `cargo build --release -p pawl-sidecar`, or name it with --sidecar-bin"
         ))
     })
 }
 
-/// Lets the sidecar judge the policy, because a running sidecar only logs an invalid one.
-async fn check(program: &Path, policies: &Path, option: &str) -> Result<(), CommandError> {
+/// Validates the policy with `pawl-sidecar --check`. This is needed because a running sidecar only
+/// logs an invalid policy. `option` is the command-line option to blame in the error.
+async fn check(program: &Path, policy_dir: &Path, option: &str) -> Result<(), CommandError> {
     let mut command = Command::new(program);
-    command.arg("--check").arg(policies).env_clear();
+    command.arg("--check").arg(policy_dir).env_clear();
     let output = command.kill_on_drop(true).output().await;
     let output = output.map_err(failed(format!("cannot run {}", program.display())))?;
+
     if output.status.success() {
         return Ok(());
     }
-    let verdict = [output.stdout, output.stderr].concat();
+
+    let diagnostics = [output.stdout, output.stderr].concat();
     Err(CommandError::Usage(format!(
         "{option}: the sidecar refuses the resulting policy:\n{}",
-        String::from_utf8_lossy(&verdict).trim_end()
+        String::from_utf8_lossy(&diagnostics).trim_end()
     )))
 }
 
 impl Policy<'_> {
-    /// Writes the policy, and its credentials to files that only this user can read.
-    fn write(&self, policies: &Path, secrets: &Path) -> io::Result<()> {
+    /// Writes the policy to `policy_dir`, and its credentials to files under `secrets_dir` that
+    /// only this user can read.
+    fn write(&self, policy_dir: &Path, secrets_dir: &Path) -> io::Result<()> {
         let Backend { kind, spec, .. } = self.backend;
-        // Independent Redlock nodes have no common order.
+        // Redlock nodes are independent of each other, so they cannot agree on a queue order.
         let order = if *kind == "redlock" { "Any" } else { "Fifo" };
         let document = json!({
             "apiVersion": "pawl.dev/v1alpha1",
@@ -147,15 +166,20 @@ impl Policy<'_> {
                 "acquire": { "maxWait": format_duration(self.max_wait), "order": order },
             },
         });
-        let secrets = secrets.join(self.name);
-        fs::create_dir_all(policies)?;
-        fs::create_dir_all(&secrets)?;
+
+        let secrets_dir = secrets_dir.join(self.name);
+        fs::create_dir_all(policy_dir)?;
+        fs::create_dir_all(&secrets_dir)?;
+
         for (name, value) in &self.backend.secrets {
-            let mut private = File::options();
-            private.create_new(true).write(true).mode(0o600);
-            private.open(secrets.join(name))?.write_all(value)?;
+            let mut open_options = File::options();
+            open_options.create_new(true).write(true).mode(0o600);
+            open_options
+                .open(secrets_dir.join(name))?
+                .write_all(value)?;
         }
-        fs::write(policies.join("policy.json"), format!("{document:#}"))
+
+        fs::write(policy_dir.join("policy.json"), format!("{document:#}"))
     }
 }
 
@@ -167,14 +191,14 @@ mod tests {
 
     #[test]
     fn credentials_are_in_private_files_and_not_in_the_policy() {
-        for text in [
+        for url in [
             "redis://ann:hunt%40er2@h:1/2",
             "postgres://ann:hunt%40er2@h/app",
             "redlock:redis://ann:hunt%40er2@h:1,ann:hunt%40er2@i:1,j:1",
             "etcd://ann:hunt%40er2@h,i",
             "zookeeper://ann:hunt%40er2@h,i/x",
         ] {
-            let backend = Backend::parse(text).unwrap();
+            let backend = Backend::parse(url).unwrap();
             let second = Duration::from_secs(1);
             let policy = Policy {
                 name: "accounts",
@@ -184,16 +208,22 @@ mod tests {
                 max_ttl: second,
                 max_wait: second,
             };
-            let (policies, secrets) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
-            policy.write(policies.path(), secrets.path()).unwrap();
 
-            let written = fs::read_to_string(policies.path().join("policy.json")).unwrap();
+            let policy_dir = tempfile::tempdir().unwrap();
+            let secrets_dir = tempfile::tempdir().unwrap();
+            policy.write(policy_dir.path(), secrets_dir.path()).unwrap();
+
+            let written = fs::read_to_string(policy_dir.path().join("policy.json")).unwrap();
             assert!(written.contains("credentialsSecretRef"), "{written}");
-            let shown = format!("{written} {policy:?}");
-            assert!(!shown.contains("er2") && !shown.contains("ann"), "{shown}");
+            let visible = format!("{written} {policy:?}");
+            assert!(
+                !visible.contains("er2") && !visible.contains("ann"),
+                "{visible}"
+            );
+
             for (name, value) in [("username", "ann"), ("password", "hunt@er2")] {
-                let file = secrets.path().join("accounts").join(name);
-                assert_eq!(fs::read_to_string(&file).unwrap(), value, "{text}");
+                let file = secrets_dir.path().join("accounts").join(name);
+                assert_eq!(fs::read_to_string(&file).unwrap(), value, "{url}");
                 assert_eq!(file.metadata().unwrap().permissions().mode() & 0o777, 0o600);
             }
         }

@@ -1,8 +1,11 @@
-//! The bank's store: a SQLite file that replicas on one machine share, or Postgres. Both run the same [`statements`].
+//! The bank's store, which is either Postgres or a SQLite file that the replicas on one machine
+//! share. Both run the same [`statements`].
 //!
-//! A read and the write that depends on it are separate calls, so that other writers can interfere between them. Only
-//! [`Transaction::lock`] prevents that. Each write is one transaction: the new balance, the fence's check, and the
-//! ledger entry. All times in the store are wall-clock milliseconds, which are only displayed.
+//! A read and the write that depends on it are separate calls, so other writers can interfere
+//! between them unless [`Transaction::lock`] is used. Each write is a single transaction that
+//! checks the fence, stores the new balance and adds the ledger entry.
+//!
+//! All times in the store are wall-clock milliseconds, and are used only for display.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -28,26 +31,28 @@ pub use transaction::{Change, Transaction, Writer};
 
 /// How long a statement may wait for a connection or for another transaction.
 const BUSY_LIMIT: Duration = Duration::from_secs(30);
-/// The number of connections that only read. They are separate, so that probes are answered while all writers wait.
+/// The number of read-only connections. They have their own pool, so that health probes succeed
+/// even while all writers are blocked.
 const READERS: usize = 4;
 
 /// Options for a Postgres store, in addition to its URL.
 #[derive(Debug, Clone)]
 pub struct Options {
-    /// The schema of the tables, created if it is missing.
+    /// The schema that contains the tables. It is created if it is missing.
     pub schema: String,
-    /// A file with trusted certificates; `None` means the system's.
+    /// A file with trusted CA certificates. If `None`, the system's certificates are used.
     pub ca_file: Option<PathBuf>,
 }
 
-/// An open store. Its calls are cancel safe: an unfinished transaction is rolled back.
+/// An open store. Its methods are cancel safe: an unfinished transaction is rolled back.
 pub struct Store {
     readers: Pool,
     writers: Pool,
 }
 
 impl Store {
-    /// Opens the store at `url` (`postgres://…`, `sqlite:PATH` or a path), and creates missing tables.
+    /// Opens the store at `url` (`postgres://…`, `sqlite:PATH` or a path), and creates missing
+    /// tables.
     pub async fn open(url: &str, options: &Options) -> Result<Self, StoreError> {
         let path = url.strip_prefix("sqlite:").unwrap_or(url);
         let database: Arc<dyn Database> = match url.split_once("://") {
@@ -59,27 +64,36 @@ impl Store {
             readers: Pool::new(database.clone(), READERS),
             writers: Pool::new(database.clone(), database.dialect().writers),
         };
+
         let connection = store.writers.take().await?;
         for batch in database.setup(statements::TABLES) {
             connection.batch(&batch).await?;
         }
         connection.give_back();
+
         Ok(store)
     }
 
-    /// Opens an account with a balance, or resets it. The fence keeps its highest tokens.
+    /// Opens an account with the given balance, or resets an existing one. A reset does not lower
+    /// the fence.
     pub async fn open_account(&self, user_id: &str, balance: i64) -> Result<Account, StoreError> {
         self.begin().await?.open_account(user_id, balance).await
     }
 
-    /// Creates an order; `false` if one with this id exists.
-    pub async fn create_order(&self, o: &Order) -> Result<bool, StoreError> {
-        let values = json!([o.id, o.user_id, o.amount, o.last_token, o.caller_token]);
+    /// Creates an order. Returns `false` if one with this id already exists.
+    pub async fn create_order(&self, order: &Order) -> Result<bool, StoreError> {
+        let values = json!([
+            order.id,
+            order.user_id,
+            order.amount,
+            order.last_token,
+            order.caller_token
+        ]);
         let created = self.write(statements::CREATE_ORDER, values).await?;
         Ok(!created.is_empty())
     }
 
-    /// Creates the rows that do not exist, with their default values.
+    /// Creates any of `rows` that do not exist yet, with default values.
     pub async fn add_missing(&self, rows: &[Row]) -> Result<(), StoreError> {
         let found = self.read(rows).await?;
         for row in rows {
@@ -105,48 +119,56 @@ impl Store {
         Ok(snapshot)
     }
 
-    /// Presents a token to the fence before the read. From then on a write with a lower token is refused, even though
-    /// nothing has been written with this one yet. Otherwise a late write could be applied between a newer holder's
+    /// Raises a row's fence to `token`. Call this before reading the row.
+    ///
+    /// From then on, a write with a lower token is refused, even though nothing has been written
+    /// with this token yet. Without this step, a late write could land between a newer holder's
     /// read and write, and be overwritten.
     pub async fn present(&self, row: &Row, token: Token) -> Result<(), StoreError> {
-        let ((table, key, id), (column, token)) = (row.place(), token.place());
+        let (table, key, id) = row.place();
+        let (column, token) = token.place();
         let sql = format!("UPDATE {table} SET {column} = $2 WHERE {key} = $1 AND {column} < $2");
         self.write(&sql, json!([id, token])).await.map(drop)
     }
 
-    /// Draws a token that is higher than all earlier ones of an existing row, and presents it to the fence. For writers
-    /// without a lock.
+    /// Issues a token that is higher than all earlier tokens of an existing row, and raises the
+    /// fence to it. This is for writers that have no lock to get a token from.
     pub async fn draw(&self, row: &Row) -> Result<Token, StoreError> {
         let (table, key, id) = row.place();
         let sql = format!(
             "UPDATE {table} SET last_token = last_token + 1 WHERE {key} = $1 RETURNING last_token"
         );
-        let drawn = self.write(&sql, json!([id])).await?.pop();
-        let drawn = drawn.and_then(|row| row["last_token"].as_i64());
-        drawn.map(Token::Own).ok_or(StoreError::Changed)
+
+        let updated = self.write(&sql, json!([id])).await?.pop();
+        let token = updated.and_then(|row| row["last_token"].as_i64());
+        token.map(Token::Own).ok_or(StoreError::Changed)
     }
 
-    /// Starts a transaction. In SQLite it excludes all other writers of the file.
+    /// Starts a transaction. In SQLite, it blocks all other writers of the file.
     pub async fn begin(&self) -> Result<Transaction<'_>, StoreError> {
         Transaction::begin(self.writers.take().await?).await
     }
 
-    /// Sums over all accounts.
+    /// Returns the sums over all accounts.
     pub async fn totals(&self) -> Result<Totals, StoreError> {
         let mut sums = self.select(statements::TOTALS, json!([])).await?;
         Ok(sums.pop().unwrap_or_default())
     }
 
-    /// The most recently opened accounts, newest first; accounts of the same millisecond are sorted by name.
+    /// Returns the most recently opened accounts, newest first. Accounts that were opened in the
+    /// same millisecond are sorted by name.
     pub async fn newest_accounts(&self, limit: usize) -> Result<Vec<Account>, StoreError> {
         let sql = "SELECT * FROM accounts ORDER BY opened_at DESC, user_id LIMIT $1";
         self.select(sql, json!([limit])).await
     }
 
-    /// Stores the report of a replica for the other replicas, and deletes reports that are a minute old.
+    /// Stores a replica's report for the other replicas to read, and deletes reports that are more
+    /// than a minute old.
     pub async fn announce(&self, replica: &str, report: &Value) -> Result<(), StoreError> {
-        let (sql, now) = ("DELETE FROM replicas WHERE seen_at < $1", clock::wall_ms());
+        let now = clock::wall_ms();
+        let sql = "DELETE FROM replicas WHERE seen_at < $1";
         self.write(sql, json!([now - 60_000])).await?;
+
         let values = json!([replica, now, report.to_string()]);
         self.write(statements::ANNOUNCE, values).await.map(drop)
     }
@@ -157,15 +179,17 @@ impl Store {
         self.write(sql, json!([replica])).await.map(drop)
     }
 
-    /// The reports that are at most `age_ms` old, by replica.
-    pub async fn reports(&self, age_ms: i64) -> Result<Vec<Value>, StoreError> {
+    /// Returns the reports that are at most `max_age_ms` old, sorted by replica name.
+    pub async fn reports(&self, max_age_ms: i64) -> Result<Vec<Value>, StoreError> {
         let sql = "SELECT report FROM replicas WHERE seen_at >= $1 ORDER BY name LIMIT 200";
-        let rows: Vec<Value> = self.select(sql, json!([clock::wall_ms() - age_ms])).await?;
+        let rows: Vec<Value> = self
+            .select(sql, json!([clock::wall_ms() - max_age_ms]))
+            .await?;
         let report = |row: &Value| serde_json::from_str(row["report"].as_str()?).ok();
         Ok(rows.iter().filter_map(report).collect())
     }
 
-    /// Runs a statement that only reads. `values` is an array with a value for each of `$1`, `$2`, ….
+    /// Runs a read-only statement. `values` is an array of the values for `$1`, `$2`, and so on.
     pub async fn select<T: DeserializeOwned>(
         &self,
         sql: &str,

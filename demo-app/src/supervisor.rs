@@ -1,6 +1,7 @@
-//! Starts child processes, waits until they are ready, restarts them as a kubelet would, and shuts them down.
+//! Starts child processes, waits until they are ready, restarts them as a kubelet would, and shuts
+//! them down.
 //!
-//! The kernel kills a child when this process ends for any reason ([`child`]).
+//! The kernel kills the children when this process exits for any reason. See [`child`].
 
 use std::fs::{self, File};
 use std::io;
@@ -22,33 +23,36 @@ use crate::http::Client;
 pub mod child;
 pub mod ports;
 
-/// How long a child may take until it is ready.
+/// How long a child may take to become ready.
 const READY_LIMIT: Duration = Duration::from_secs(20);
 /// How long a child may take to shut down. A bank waits up to 10 s for its pending requests.
 const STOP_LIMIT: Duration = Duration::from_secs(12);
-/// The pause before a restart, which avoids a busy loop if a child always ends at once.
+/// The delay before a restart. It prevents a busy loop if a child keeps exiting immediately.
 const RESTART_PAUSE: Duration = Duration::from_secs(1);
-/// The prefixes of the variables that configure banks and sidecars. Children do not inherit them.
+/// Prefixes of the environment variables that configure banks and sidecars. Children do not inherit
+/// these variables.
 const NOT_INHERITED: [&str; 6] = ["BANK_", "LOCK_", "PAWL_", "USE_", "FENCING", "LOG_FORMAT"];
 
-/// The description of a child.
+/// Describes how to start and probe a child process.
 #[derive(Debug)]
 pub struct Program {
-    /// Its name in messages.
+    /// The name to use in log and error messages.
     pub name: String,
-    /// The executable file.
+    /// The path of the executable.
     pub path: PathBuf,
-    /// Its subcommand, if it needs one.
+    /// The subcommand, if the executable needs one.
     pub command: Option<&'static str>,
-    /// Its settings. They are variables, because every user of the machine can read arguments.
+    /// The child's configuration. It is passed in the environment, because any user on the machine
+    /// can read command-line arguments.
     pub variables: Vec<(&'static str, String)>,
-    /// The address of its `/readyz`.
+    /// The address on which the child serves `/readyz`.
     pub probe: SocketAddr,
-    /// The file for its stdout and stderr.
+    /// The file that receives the child's stdout and stderr.
     pub log: PathBuf,
 }
 
-/// A group of running children. Dropping it starts their shutdown without waiting for it.
+/// Supervises a group of child processes. Dropping it starts their shutdown, but does not wait for
+/// them to exit.
 #[derive(Debug, Default)]
 pub struct Supervisor {
     stop: CancellationToken,
@@ -60,20 +64,24 @@ impl Supervisor {
     pub async fn start(programs: Vec<Program>) -> Result<Self, CommandError> {
         let children: io::Result<Vec<Child>> = programs.iter().map(Program::spawn).collect();
         let children = children.map_err(failed("a process cannot be started"))?;
+
         let supervisor = Self::default();
         for (program, mut child) in programs.into_iter().zip(children) {
-            if let Err(why) = program.ready(&mut child).await {
-                let (name, tail) = (&program.name, program.log_tail());
-                let text = format!("{name} did not start: {why}\n{tail}");
-                return Err(CommandError::Failed(text));
+            if let Err(reason) = program.ready(&mut child).await {
+                let name = &program.name;
+                let tail = program.log_tail();
+                let message = format!("{name} did not start: {reason}\n{tail}");
+                return Err(CommandError::Failed(message));
             }
+
             let stop = supervisor.stop.clone();
             supervisor.tasks.spawn(program.supervise(child, stop));
         }
+
         Ok(supervisor)
     }
 
-    /// Shuts all children down concurrently, and waits until they have ended.
+    /// Shuts down all children concurrently, and waits until they have exited.
     pub async fn stop(&self) {
         self.stop.cancel();
         self.tasks.close();
@@ -88,21 +96,28 @@ impl Drop for Supervisor {
 }
 
 impl Program {
+    /// Starts the program through `pawl-demo child`, so that it cannot outlive this process.
     fn spawn(&self) -> io::Result<Child> {
         let log = File::options().create(true).append(true).open(&self.log)?;
+
         let mut command = Command::new(std::env::current_exe()?);
         for (name, _) in std::env::vars_os() {
-            let text = name.to_string_lossy();
-            if NOT_INHERITED.iter().any(|prefix| text.starts_with(prefix)) {
+            let name_str = name.to_string_lossy();
+            if NOT_INHERITED
+                .iter()
+                .any(|prefix| name_str.starts_with(prefix))
+            {
                 command.env_remove(&name);
             }
         }
+
         command
             .args(["child", "--parent", &std::process::id().to_string(), "--"])
             .arg(&self.path)
             .args(self.command)
             .envs(self.variables.clone())
-            // In a group of its own, so that Ctrl-C reaches only this process, which ends its children in order.
+            // With a separate process group, Ctrl-C reaches only this process, which then stops its
+            // children in order.
             .process_group(0)
             .kill_on_drop(true)
             .stdin(Stdio::null())
@@ -111,38 +126,48 @@ impl Program {
             .spawn()
     }
 
-    /// Waits until `/readyz` succeeds, or returns why it does not.
+    /// Polls `/readyz` until it succeeds. Fails with the reason if the child exits or the timeout
+    /// expires first.
     async fn ready(&self, child: &mut Child) -> Result<(), String> {
         let client = Client::new(&format!("http://{}", self.probe)).map_err(|e| e.to_string())?;
-        let began = clock::now();
+        let started_at = clock::now();
+
         loop {
-            let last = match client.get("/readyz", Duration::from_secs(2)).await {
-                Ok(answer) if answer.status().is_success() => return Ok(()),
-                Ok(answer) => format!("it answers {}", answer.status()),
+            let last_error = match client.get("/readyz", Duration::from_secs(2)).await {
+                Ok(response) if response.status().is_success() => return Ok(()),
+                Ok(response) => format!("it answers {}", response.status()),
                 Err(error) => error.to_string(),
             };
+
+            // Waiting for an exit doubles as the delay between probes.
             if let Ok(Ok(status)) = timeout(Duration::from_millis(10), child.wait()).await {
                 return Err(format!("it ended: {status}"));
             }
-            if began.elapsed() > READY_LIMIT {
-                return Err(format!("it was not ready within {READY_LIMIT:?}: {last}"));
+            if started_at.elapsed() > READY_LIMIT {
+                return Err(format!(
+                    "it was not ready within {READY_LIMIT:?}: {last_error}"
+                ));
             }
         }
     }
 
-    /// Restarts the child whenever it ends, until `stop`; then shuts it down.
+    /// Restarts the child whenever it exits. Once `stop` is cancelled, shuts the child down.
     async fn supervise(self, mut child: Child, stop: CancellationToken) {
         while let Some(Ok(status)) = stop.run_until_cancelled(child.wait()).await {
-            let (name, tail) = (&self.name, self.log_tail());
+            let name = &self.name;
+            let tail = self.log_tail();
             tracing::warn!("{name} ended ({status}); starting it again\n{tail}");
-            let paused = stop.run_until_cancelled(sleep(RESTART_PAUSE)).await;
-            match paused.map(|()| self.spawn()) {
+
+            let delay_elapsed = stop.run_until_cancelled(sleep(RESTART_PAUSE)).await;
+            match delay_elapsed.map(|()| self.spawn()) {
                 Some(Ok(restarted)) => child = restarted,
-                Some(Err(error)) => tracing::error!(%error, "{name} cannot be started again"),
+                Some(Err(error)) => tracing::error!(%error, "{name} cannot be restarted"),
                 None => return,
             }
         }
-        // A child that was reaped has no id, so the signal cannot reach another process.
+
+        // A child that has been reaped has no id, so the signal cannot hit a process that reused
+        // the id.
         if let Some(pid) = child.id().and_then(|id| Pid::from_raw(id.cast_signed())) {
             // If the signal fails or the child ignores it, dropping the child kills it.
             let _ = kill_process(pid, Signal::TERM);
@@ -150,6 +175,7 @@ impl Program {
         }
     }
 
+    /// Returns the last lines of the child's log, for error messages.
     fn log_tail(&self) -> String {
         let log = fs::read(&self.log).unwrap_or_default();
         let log = String::from_utf8_lossy(&log);

@@ -1,44 +1,50 @@
-//! Parses and formats durations and other values for people.
+//! Parses and formats human-readable durations and booleans.
 
 use std::time::Duration;
 
-/// The longest duration of any option or header.
+/// The maximum duration that an option or header may specify.
 pub const LONGEST: Duration = Duration::from_hours(24);
 
-/// Parses a Gateway-API duration: `1h30m`, `10s`, `250ms`, `0s`. At most 24 hours.
+/// Parses a duration in the Gateway API format, such as `1h30m`, `10s`, `250ms` or `0s`. The
+/// maximum is 24 hours.
 pub fn parse_duration(text: &str) -> Result<Duration, String> {
-    let shown: String = text.chars().take(40).collect();
-    let malformed = || format!("`{shown}` is not a duration; write it like 250ms, 10s or 1h30m");
-    let mut rest = text;
-    let mut total = Duration::ZERO;
-    if rest.is_empty() {
+    let excerpt: String = text.chars().take(40).collect();
+    let malformed = || format!("`{excerpt}` is not a duration; write it like 250ms, 10s or 1h30m");
+    if text.is_empty() {
         return Err(malformed());
     }
+
+    // Each iteration consumes one number and its unit.
+    let mut rest = text;
+    let mut total = Duration::ZERO;
     while !rest.is_empty() {
-        let digits = rest.bytes().take_while(u8::is_ascii_digit).count();
-        if digits == 0 || digits > 9 {
+        let digit_count = rest.bytes().take_while(u8::is_ascii_digit).count();
+        if digit_count == 0 || digit_count > 9 {
             return Err(malformed());
         }
-        let number: u64 = rest[..digits].parse().map_err(|_| malformed())?;
-        rest = &rest[digits..];
-        let unit = rest.bytes().take_while(u8::is_ascii_alphabetic).count();
-        let millis = match &rest[..unit] {
+        let number: u64 = rest[..digit_count].parse().map_err(|_| malformed())?;
+        rest = &rest[digit_count..];
+
+        let unit_len = rest.bytes().take_while(u8::is_ascii_alphabetic).count();
+        let millis_per_unit = match &rest[..unit_len] {
             "ms" => 1,
             "s" => 1000,
             "m" => 60_000,
             "h" => 3_600_000,
             _ => return Err(malformed()),
         };
-        rest = &rest[unit..];
-        total += Duration::from_millis(number.saturating_mul(millis));
+        rest = &rest[unit_len..];
+
+        total += Duration::from_millis(number.saturating_mul(millis_per_unit));
         if total > LONGEST {
-            return Err(format!("`{shown}` is too long; at most 24h"));
+            return Err(format!("`{excerpt}` is too long; at most 24h"));
         }
     }
+
     Ok(total)
 }
 
-/// Parses `true` or `false` from an environment variable. An empty text means `false`.
+/// Parses a boolean from a flag or an environment variable. An empty string means `false`.
 pub fn parse_switch(text: &str) -> Result<bool, &'static str> {
     match text.to_ascii_lowercase().as_str() {
         "true" | "on" | "yes" | "1" => Ok(true),
@@ -47,9 +53,9 @@ pub fn parse_switch(text: &str) -> Result<bool, &'static str> {
     }
 }
 
-/// Formats a duration as [`parse_duration`] accepts it, in whole milliseconds.
-pub fn format_duration(d: Duration) -> String {
-    let ms = d.as_millis();
+/// Formats a duration in the syntax of [`parse_duration`], truncated to whole milliseconds.
+pub fn format_duration(duration: Duration) -> String {
+    let ms = duration.as_millis();
     if ms.is_multiple_of(1000) {
         format!("{}s", ms / 1000)
     } else {
@@ -57,9 +63,9 @@ pub fn format_duration(d: Duration) -> String {
     }
 }
 
-/// Milliseconds with two decimal places, for tables and reports.
-pub fn millis(d: Duration) -> f64 {
-    (d.as_secs_f64() * 100_000.0).round() / 100.0
+/// Converts a duration to milliseconds, rounded to two decimal places, for tables and reports.
+pub fn millis(duration: Duration) -> f64 {
+    (duration.as_secs_f64() * 100_000.0).round() / 100.0
 }
 
 #[cfg(test)]
@@ -80,6 +86,7 @@ mod tests {
                 "{text}"
             );
         }
+
         assert_eq!(
             parse_duration(&format_duration(Duration::from_millis(1500))),
             Ok(Duration::from_millis(1500))
@@ -89,14 +96,15 @@ mod tests {
 
     #[test]
     fn a_switch_is_on_or_off() {
-        for (text, on) in [
+        for (text, expected) in [
             ("true", Ok(true)),
             ("1", Ok(true)),
             ("", Ok(false)),
             ("False", Ok(false)),
         ] {
-            assert_eq!(parse_switch(text), on, "{text}");
+            assert_eq!(parse_switch(text), expected, "{text}");
         }
+
         assert!(parse_switch("maybe").is_err());
     }
 
@@ -117,6 +125,7 @@ mod tests {
             let error = parse_duration(text).unwrap_err();
             assert!(error.contains("is not a duration"), "{text}");
         }
+
         assert!(parse_duration("25h").unwrap_err().contains("too long"));
     }
 }

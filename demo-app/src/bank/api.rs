@@ -1,4 +1,4 @@
-//! The verbs of the bank's API: accounts, payments and orders.
+//! The request handlers for accounts, payments and orders.
 
 use serde_json::{Value, json};
 
@@ -8,27 +8,29 @@ use super::operation::{COMPLETED, Caller, Operation, PAID};
 use super::{Bank, problem::BankError};
 use crate::store::{AMOUNT, Account, BALANCE, Order, Row};
 
-/// Opens an account, or resets an existing one. `amount` and `balance` have the same meaning.
+/// Opens an account, or resets an existing one. The fields `amount` and `balance` are synonyms.
 pub(super) async fn open_account(bank: &Bank, body: &Fields) -> Result<Value, BankError> {
     body.allow(&["userId", "amount", "balance"])?;
     let balance = match (body.units("amount", 0)?, body.units("balance", 0)?) {
         (Some(_), Some(_)) => {
-            let text = "write either amount or balance: they are the same";
-            return Err(BankError::Invalid(text.to_owned()));
+            let message = "write either amount or balance: they are the same";
+            return Err(BankError::Invalid(message.to_owned()));
         }
         (amount, balance) => amount.or(balance).unwrap_or(BALANCE),
     };
+
     let account = bank.store.open_account(&body.user()?, balance).await?;
     Ok(view(&account))
 }
 
+/// Returns an account. One that was never opened has the default balance.
 pub(super) async fn account(bank: &Bank, user_id: &str) -> Result<Value, BankError> {
     let row = Row::Account(check_name("userId", user_id)?);
     let account = bank.store.read(&[row]).await?.account;
     Ok(view(&account.unwrap_or_else(|| Account::new(user_id))))
 }
 
-/// An account as the API shows it.
+/// Returns the JSON representation of an account in the API.
 pub(super) fn view(account: &Account) -> Value {
     json!({
         "userId": account.user_id,
@@ -51,7 +53,8 @@ pub(super) async fn deduct(
     pay(bank, body, caller).await
 }
 
-/// Withdraws an amount, or the price of a pending order. An order and its account are locked and written together.
+/// Withdraws either an amount or the price of a pending order. An order and its account are locked
+/// and written together.
 pub(super) async fn pay(bank: &Bank, body: &Fields, caller: Caller) -> Result<Receipt, BankError> {
     body.allow(&["userId", "amount", "orderId"])?;
     let mut rows = vec![Row::Account(body.user()?)];
@@ -62,18 +65,21 @@ pub(super) async fn pay(bank: &Bank, body: &Fields, caller: Caller) -> Result<Re
         status: PAID,
         caller,
     };
-    let outcome = bank.execute(&operation).await;
-    let result = outcome.as_ref().map_or_else(BankError::code, |_| "applied");
-    *bank.deductions.lock().entry(result).or_default() += 1;
-    outcome
+
+    let result = bank.execute(&operation).await;
+    let label = result.as_ref().map_or_else(BankError::code, |_| "applied");
+    *bank.deductions.lock().entry(label).or_default() += 1;
+    result
 }
 
+/// Returns an order. One that was never created has the default values.
 pub(super) async fn order(bank: &Bank, id: &str) -> Result<Value, BankError> {
     let row = Row::Order(check_name("the order's name", id)?);
     let order = bank.store.read(&[row]).await?.order;
     Ok(json!(order.unwrap_or_else(|| Order::new(id))))
 }
 
+/// Creates an order and returns it. Fails if the id is already taken.
 pub(super) async fn create_order(
     bank: &Bank,
     id: &str,
@@ -81,15 +87,17 @@ pub(super) async fn create_order(
     caller: Caller,
 ) -> Result<Value, BankError> {
     body.allow(&["userId", "amount"])?;
-    let new = Order {
+    let new_order = Order {
         user_id: body.user()?,
         amount: body.units("amount", 1)?.unwrap_or(AMOUNT),
         ..Order::new(&check_name("the order's name", id)?)
     };
-    bank.create(new, caller).await?;
+
+    bank.create(new_order, caller).await?;
     order(bank, id).await
 }
 
+/// Changes the status of an order. The default is `completed`.
 pub(super) async fn change_order(
     bank: &Bank,
     id: &str,
@@ -103,5 +111,6 @@ pub(super) async fn change_order(
         status: body.status()?.unwrap_or(COMPLETED),
         caller,
     };
+
     bank.execute(&operation).await
 }

@@ -1,7 +1,8 @@
-//! The fields of a request's body. A body is parsed as a JSON object whatever its media type, because `curl -d` declares
-//! a form. An empty body is `{}`, and `null` is the same as an absent field.
+//! Parses and validates the fields of a request body.
 //!
-//! Each error names the field and the valid values.
+//! The body is parsed as a JSON object regardless of its media type, because `curl -d` declares it
+//! as a form. An empty body is equivalent to `{}`, and a `null` field to an absent one. Each error
+//! names the field and its valid values.
 
 use std::fmt;
 
@@ -13,6 +14,7 @@ use super::operation::{STATUSES, Status};
 use super::problem::BankError;
 use crate::store::USER;
 
+/// The top-level fields of a JSON request body.
 #[derive(Debug, Default)]
 pub(super) struct Fields(Map<String, Value>);
 
@@ -21,16 +23,18 @@ impl Fields {
         if body.trim_ascii().is_empty() {
             return Ok(Self::default());
         }
+
         let mut json = serde_json::Deserializer::from_slice(body);
         let fields = json.deserialize_map(Self::default());
         let fields = fields.and_then(|fields| json.end().map(|()| fields));
+
         fields.map_err(|error| match error.classify() {
             serde_json::error::Category::Data => BankError::Invalid(error.to_string()),
             _ => BankError::Malformed(format!("the body is not JSON: {error}")),
         })
     }
 
-    /// Refuses all fields except `known`.
+    /// Fails if the body has a field that is not listed in `known`.
     pub(super) fn allow(&self, known: &[&str]) -> Result<(), BankError> {
         match self.0.keys().find(|name| !known.contains(&name.as_str())) {
             Some(name) => Err(BankError::Invalid(format!(
@@ -41,40 +45,43 @@ impl Fields {
         }
     }
 
-    /// `userId`, or the default account.
+    /// Returns `userId`, or the default account if the field is absent.
     pub(super) fn user(&self) -> Result<String, BankError> {
         Ok(self.name("userId")?.unwrap_or_else(|| USER.to_owned()))
     }
 
-    /// A name, written as a string or as a whole number.
+    /// Returns a field that identifies an account or an order. It may be a string or a non-negative
+    /// integer.
     pub(super) fn name(&self, field: &str) -> Result<Option<String>, BankError> {
-        let name = |value: &Value| match value.as_u64() {
+        let parse_name = |value: &Value| match value.as_u64() {
             Some(number) => Ok(number.to_string()),
             None => check_name(field, value.as_str().unwrap_or_default()),
         };
-        self.get(field).map(name).transpose()
+        self.get(field).map(parse_name).transpose()
     }
 
-    /// A whole number of units from `least` to [`MAX_AMOUNT`].
-    pub(super) fn units(&self, field: &str, least: i64) -> Result<Option<i64>, BankError> {
-        let units = |value: &Value| value.as_i64().filter(|n| (least..=MAX_AMOUNT).contains(n));
-        let valid = format!("a whole number of units from {least} to {MAX_AMOUNT}");
-        self.read(field, units, &valid)
+    /// Returns a field that holds an amount of money, which must be an integer from `min` to
+    /// [`MAX_AMOUNT`].
+    pub(super) fn units(&self, field: &str, min: i64) -> Result<Option<i64>, BankError> {
+        let parse_units = |value: &Value| value.as_i64().filter(|n| (min..=MAX_AMOUNT).contains(n));
+        let expected = format!("a whole number of units from {min} to {MAX_AMOUNT}");
+        self.read(field, parse_units, &expected)
     }
 
     pub(super) fn status(&self) -> Result<Option<Status>, BankError> {
-        let status = |value: &Value| STATUSES.into_iter().find(|(name, _)| value == name);
-        let valid = format!("one of {}", STATUSES.map(|(name, _)| name).join(", "));
-        self.read("status", status, &valid)
+        let parse_status = |value: &Value| STATUSES.into_iter().find(|(name, _)| value == name);
+        let expected = format!("one of {}", STATUSES.map(|(name, _)| name).join(", "));
+        self.read("status", parse_status, &expected)
     }
 
+    /// Parses an optional field. `expected` describes the valid values, for the error message.
     fn read<T>(
         &self,
         field: &str,
         parse: impl Fn(&Value) -> Option<T>,
-        valid: &str,
+        expected: &str,
     ) -> Result<Option<T>, BankError> {
-        let invalid = || BankError::Invalid(format!("{field}: write {valid}"));
+        let invalid = || BankError::Invalid(format!("{field}: write {expected}"));
         let parsed = self.get(field).map(|v| parse(v).ok_or_else(invalid));
         parsed.transpose()
     }
@@ -84,7 +91,7 @@ impl Fields {
     }
 }
 
-/// Unlike serde's own map, it refuses a field that is there twice.
+/// Unlike serde's own map visitor, this one rejects duplicate fields.
 impl<'de> Visitor<'de> for Fields {
     type Value = Self;
 
@@ -102,21 +109,24 @@ impl<'de> Visitor<'de> for Fields {
     }
 }
 
-/// Checks the name of an account or an order, so that it is safe in paths and keys.
-pub(super) fn check_name(what: &str, name: &str) -> Result<String, BankError> {
-    let known = |b: u8| b.is_ascii_alphanumeric() || b"._-".contains(&b);
-    if (1..=64).contains(&name.len()) && name.bytes().all(known) && name != "." && name != ".." {
+/// Checks that the name of an account or an order is safe to use in paths and lock keys. `label`
+/// identifies the name in the error message.
+pub(super) fn check_name(label: &str, name: &str) -> Result<String, BankError> {
+    let is_allowed = |b: u8| b.is_ascii_alphanumeric() || b"._-".contains(&b);
+    if (1..=64).contains(&name.len()) && name.bytes().all(is_allowed) && name != "." && name != ".."
+    {
         return Ok(name.to_owned());
     }
-    let text = format!("{what}: write 1 to 64 of A-Z a-z 0-9 . _ -");
-    Err(BankError::Invalid(text))
+
+    let message = format!("{label}: write 1 to 64 of A-Z a-z 0-9 . _ -");
+    Err(BankError::Invalid(message))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    /// Reads all fields of a body.
+    /// Parses a body and validates all its fields. Returns the user id and the amount.
     fn read(body: &str) -> Result<(String, Option<i64>), BankError> {
         let fields = Fields::parse(body.as_bytes())?;
         fields.allow(&["userId", "amount", "status"])?;
@@ -141,14 +151,14 @@ mod tests {
     #[test]
     fn names_are_safe_in_paths_and_keys() {
         assert!(check_name("userId", &"x".repeat(64)).is_ok());
-        for bad in ["", ".", "..", "a/b", "a b", "é", "a\0", &"x".repeat(65)] {
-            assert!(check_name("userId", bad).is_err(), "{bad:?}");
+        for invalid in ["", ".", "..", "a/b", "a b", "é", "a\0", &"x".repeat(65)] {
+            assert!(check_name("userId", invalid).is_err(), "{invalid:?}");
         }
     }
 
     #[test]
     fn errors_name_the_field() {
-        for (body, words) in [
+        for (body, expected) in [
             (
                 r#"{"ammount":1}"#,
                 "`ammount` is not a field of this request; write userId, amount, status",
@@ -165,8 +175,8 @@ mod tests {
             ("amount=100", "the body is not JSON"),
             ("{} {}", "the body is not JSON"),
         ] {
-            let refusal = read(body).unwrap_err().to_string();
-            assert!(refusal.contains(words), "{body}: {refusal}");
+            let message = read(body).unwrap_err().to_string();
+            assert!(message.contains(expected), "{body}: {message}");
         }
     }
 }

@@ -1,16 +1,16 @@
-//! The limits of the bank's input.
+//! Limits on the bank's input.
 
 use std::time::Duration;
 
-/// The largest balance or amount, in units: a thousand billion.
+/// The maximum balance or amount, in units.
 pub const MAX_AMOUNT: i64 = 1_000_000_000_000;
-/// The largest fencing token, 2^53 - 1: the largest integer that JSON numbers represent exactly.
+/// The maximum fencing token, 2^53 - 1. JSON numbers represent all integers up to this one exactly.
 pub const MAX_TOKEN: i64 = (1 << 53) - 1;
-/// The longest `X-Simulate-Delay`.
+/// The maximum value of `X-Simulate-Delay`.
 pub const MAX_DELAY: Duration = Duration::from_mins(5);
-/// The largest request body, in bytes.
+/// The maximum size of a request body, in bytes.
 pub const MAX_BODY: usize = 8 << 10;
-/// Maximum number of connections.
+/// The maximum number of open connections. Further ones are not accepted until one closes.
 pub const MAX_CONNECTIONS: usize = 1024;
-/// Timeout for the head and for the body of a request.
+/// The timeout for reading a request. It applies to the headers and the body separately.
 pub const READ_LIMIT: Duration = Duration::from_secs(10);

@@ -1,5 +1,7 @@
-//! Metrics for Prometheus. Balances and lost updates are read from the shared store, so every replica reports the same
-//! values: aggregate them over replicas by `max`, not by `sum`.
+//! Prometheus metrics.
+//!
+//! Balances and lost updates are read from the shared store, so every replica reports the same
+//! values. Aggregate them across replicas with `max`, not `sum`.
 
 use std::collections::BTreeMap;
 
@@ -8,7 +10,7 @@ use prometheus::{Counter, Gauge, IntCounterVec, Opts, Registry, TextEncoder};
 use super::mode::LockMode;
 use crate::store::Totals;
 
-/// The metrics in the text format of Prometheus. `deductions` has the count for each result.
+/// Renders the metrics in the Prometheus text format. `deductions` maps each result to its count.
 pub(super) fn text(
     totals: &Totals,
     mode: LockMode,
@@ -16,25 +18,32 @@ pub(super) fn text(
 ) -> prometheus::Result<String> {
     let balance = Gauge::new("bank_balance", "Sum of all balances in the store, in units")?;
     balance.set(totals.balance);
+
     let help = "Expected sum of all balances, in units";
     let expected = Gauge::new("bank_expected_balance", help)?;
     expected.set(totals.expected);
+
     let help = "Acknowledged deductions that no balance shows";
     let lost = Counter::new("bank_lost_updates_total", help)?;
     lost.inc_by(totals.lost_updates);
+
     let help = "Deductions and payments by lock mode and result";
     let counts = IntCounterVec::new(
         Opts::new("bank_deductions_total", help),
         &["mode", "result"],
     )?;
-    for (result, n) in deductions {
-        counts.with_label_values(&[mode.name(), result]).inc_by(*n);
+    for (result, count) in deductions {
+        counts
+            .with_label_values(&[mode.name(), result])
+            .inc_by(*count);
     }
+
     let registry = Registry::new();
     registry.register(Box::new(balance))?;
     registry.register(Box::new(expected))?;
     registry.register(Box::new(lost))?;
     registry.register(Box::new(counts))?;
+
     TextEncoder::new().encode_to_string(&registry.gather())
 }
 
@@ -50,7 +59,9 @@ mod tests {
             expected: 800.0,
             lost_updates: 1.0,
         };
+
         let text = text(&totals, LockMode::Row, &deductions).unwrap();
+
         for line in [
             "# TYPE bank_balance gauge",
             "bank_balance 900",

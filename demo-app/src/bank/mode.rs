@@ -2,25 +2,26 @@
 
 use serde::{Deserialize, Serialize};
 
-/// The protection of a read and the write that depends on it.
+/// How the bank protects a read and the write that depends on it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, clap::ValueEnum, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum LockMode {
-    /// None: read, wait, write. Loses money as soon as two deductions overlap.
+    /// No lock: read, wait, write. Loses money as soon as two deductions overlap.
     None,
-    /// A Pawl lock on the account around the same read, wait and write.
+    /// Holds a Pawl lock on the account during the read, the wait and the write.
     Sidecar,
-    /// The database's own lock: SELECT … FOR UPDATE in Postgres, BEGIN IMMEDIATE in SQLite.
+    /// Uses the database's own lock: SELECT … FOR UPDATE in Postgres, BEGIN IMMEDIATE in SQLite.
     Row,
-    /// No lock: the write compares the version that was read, and everything is repeated if it has changed.
+    /// No lock: the write checks the version that was read, and the operation is retried if it has
+    /// changed.
     Optimistic,
 }
 
 impl LockMode {
-    /// All modes, in the order of display.
+    /// All modes, in display order.
     pub const ALL: [Self; 4] = [Self::None, Self::Sidecar, Self::Row, Self::Optimistic];
 
-    /// The name in options, metrics and reports.
+    /// Returns the name that options, metrics and reports use.
     pub const fn name(self) -> &'static str {
         match self {
             Self::None => "none",

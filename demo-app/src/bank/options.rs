@@ -1,4 +1,4 @@
-//! The options of `pawl-demo bank`. Each can also be set by an environment variable.
+//! The options of `pawl-demo bank`. All but `--port` can also be set with an environment variable.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
@@ -11,12 +11,12 @@ use crate::error::CommandError;
 use crate::units::{parse_duration, parse_switch};
 use crate::{locks, store};
 
-/// `on` or `off`.
+/// The value of an option that is either `on` or `off`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum Switch {
-    /// Yes.
+    /// Enabled.
     On,
-    /// No.
+    /// Disabled.
     Off,
 }
 
@@ -36,7 +36,7 @@ EXAMPLES
 Banks that are started in one folder share their books. Open the address in a browser to see replicas, balances and lost
 updates live. docs/demos.md has ten demos to copy.")]
 pub struct Options {
-    /// Where to listen; port 0 takes any free one
+    /// The address to listen on; port 0 selects a free port
     #[arg(
         long,
         env = "BANK_LISTEN",
@@ -45,7 +45,7 @@ pub struct Options {
     )]
     pub listen: SocketAddr,
 
-    /// The same as --listen 127.0.0.1:PORT
+    /// Shorthand for --listen 127.0.0.1:PORT
     #[arg(long, value_name = "PORT")]
     pub port: Option<u16>,
 
@@ -77,45 +77,48 @@ pub struct Options {
     #[arg(long, env = "STORE_PATIENCE", value_parser = parse_duration, default_value = "0s", value_name = "DURATION")]
     pub store_patience: Duration,
 
-    /// How concurrent deductions are isolated. Default: `sidecar` with PAWL_URL or USE_REDIS_LOCK=true, else `none`
+    /// How concurrent deductions are isolated. Default: `sidecar` with PAWL_URL or
+    /// USE_REDIS_LOCK=true, else `none`
     #[arg(long, env = "LOCK_MODE", value_enum)]
     pub lock_mode: Option<LockMode>,
 
-    /// Whether a write carries a fencing token and is refused if a larger one was seen. The token is that of the lock,
-    /// or one of the store with the lock mode `none`. Default: on with the lock mode `sidecar`, else off
+    /// Whether a write carries a fencing token, and is refused if the store has seen a higher one.
+    /// The token comes from the lock, or from the store in the lock mode `none`. Default: on in the
+    /// lock mode `sidecar`, else off
     #[arg(long, env = "FENCING", value_enum)]
     pub fencing: Option<Switch>,
 
-    /// The same as --fencing on, or off
+    /// An alternative way to set --fencing on or off
     #[arg(long, env = "USE_FENCED_TOKENS", value_parser = parse_switch, num_args = 0..=1, require_equals = true,
           default_missing_value = "true", value_name = "true|false")]
     pub use_fenced_tokens: Option<bool>,
 
-    /// Lock mode sidecar: the source of locks
+    /// Where locks come from in the lock mode sidecar
     #[command(flatten)]
     pub locks: locks::Options,
 
-    /// The time between the check and the write
+    /// The pause between checking the balance and writing it
     #[arg(long, env = "THINK_TIME", value_parser = parse_duration, default_value = "20ms", value_name = "DURATION")]
     pub think: Duration,
 
-    /// This replica's name. Default: the host's name and the port
+    /// This replica's name. Default: the host name and the port
     #[arg(long, env = "BANK_NAME", value_name = "NAME")]
     pub name: Option<String>,
 
-    /// The URL of this replica for the page. Default: the address that it listens on
+    /// This replica's URL on the live page. Default: the address that it listens on
     #[arg(long, env = "BANK_ADVERTISE", value_name = "URL")]
     pub advertise: Option<String>,
 }
 
 impl Options {
-    /// The address to listen on.
+    /// Returns the address to listen on. `--port` takes precedence over `--listen`.
     pub(super) fn address(&self) -> SocketAddr {
         let loopback = |port| SocketAddr::from((Ipv4Addr::LOCALHOST, port));
         self.port.map_or(self.listen, loopback)
     }
 
-    /// The selected or default lock mode.
+    /// Returns the selected lock mode. The default is `sidecar` if a sidecar is configured, and
+    /// `none` otherwise.
     pub fn lock_mode(&self) -> LockMode {
         match self.lock_mode {
             Some(mode) => mode,
@@ -124,7 +127,7 @@ impl Options {
         }
     }
 
-    /// Whether writes carry fencing tokens.
+    /// Returns whether writes carry fencing tokens.
     pub fn fencing(&self) -> bool {
         let switch = self.fencing.map(|switch| switch == Switch::On);
         switch
@@ -132,34 +135,39 @@ impl Options {
             .unwrap_or(self.lock_mode() == LockMode::Sidecar)
     }
 
-    /// The replica's name, at most 64 bytes.
+    /// Returns the replica's name, truncated to 64 bytes.
     pub(super) fn replica(&self, port: u16) -> String {
-        let host = || {
-            let name = rustix::system::uname();
-            format!("{}:{port}", name.nodename().to_string_lossy())
+        let default_name = || {
+            let uname = rustix::system::uname();
+            format!("{}:{port}", uname.nodename().to_string_lossy())
         };
+
         let mut name = self
             .name
             .clone()
             .filter(|n| !n.is_empty())
-            .unwrap_or_else(host);
+            .unwrap_or_else(default_name);
+
         while name.len() > 64 {
             name.pop();
         }
         name
     }
 
+    /// Returns the options for the store. The schema name is validated here, because it is
+    /// interpolated into SQL.
     pub(super) fn store_options(&self) -> Result<store::Options, CommandError> {
-        let is_name = |s: &str| {
+        let is_identifier = |s: &str| {
             s.len() <= 63
                 && s.starts_with(|c: char| c.is_ascii_lowercase())
                 && s.bytes()
                     .all(|b| b.is_ascii_lowercase() || b.is_ascii_digit() || b == b'_')
         };
-        if !is_name(&self.schema) {
-            let text = "--schema: write up to 63 of a-z, 0-9 and _, a letter first";
-            return Err(CommandError::Usage(text.to_owned()));
+        if !is_identifier(&self.schema) {
+            let message = "--schema: write up to 63 of a-z, 0-9 and _, a letter first";
+            return Err(CommandError::Usage(message.to_owned()));
         }
+
         Ok(store::Options {
             schema: self.schema.clone(),
             ca_file: self.store_ca.clone(),

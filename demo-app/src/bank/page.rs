@@ -1,9 +1,10 @@
-//! The live page: three files that are embedded in the program.
+//! The live page, which consists of three files that are embedded in the executable.
 
-/// Allows only the page's own files, no inline scripts, and no frames.
+/// Allows only the page's own files, and forbids inline scripts and framing.
 pub(super) const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; img-src 'self' data:; base-uri 'none'; form-action 'none'; frame-ancestors 'none'";
 
-/// The media type and the text of the page's file `name`. The empty name is the page itself.
+/// Returns the media type and contents of the file `name`. The empty name refers to the page
+/// itself.
 pub(super) fn file(name: &str) -> Option<(&'static str, &'static str)> {
     match name {
         "" => Some(("text/html; charset=utf-8", include_str!("page/index.html"))),

@@ -1,4 +1,4 @@
-//! Errors of requests and the answers for them: the only module that knows HTTP statuses.
+//! Request errors and their responses. This is the only module that maps errors to HTTP statuses.
 
 use std::time::Duration;
 
@@ -16,10 +16,10 @@ pub(super) enum BankError {
     /// The body is not JSON, not UTF-8, or truncated.
     #[error("{0}")]
     Malformed(String),
-    /// The body is JSON with a wrong field or value.
+    /// The body is valid JSON, but a field, a header or a name in the path is invalid.
     #[error("{0}")]
     Invalid(String),
-    /// The body is larger than the bank reads.
+    /// The body exceeds the size limit.
     #[error("the body is larger than {} bytes", super::limits::MAX_BODY)]
     TooLarge,
     /// The body did not arrive in time.
@@ -31,7 +31,7 @@ pub(super) enum BankError {
     /// The path exists, but not with this method.
     #[error("use {0}")]
     Method(&'static str),
-    /// An order with this id exists.
+    /// An order with this id already exists.
     #[error("the order {0} already exists")]
     Exists(String),
     /// The balance is too low.
@@ -44,10 +44,10 @@ pub(super) enum BankError {
         from: &'static str,
         to: &'static str,
     },
-    /// Other requests changed the rows during every attempt.
+    /// In the `optimistic` lock mode, other requests changed the rows during every attempt.
     #[error("other requests changed it during each of {tries} attempts")]
     Contended { tries: u32 },
-    /// The lease ended before the write, and the bank noticed in time.
+    /// The lease expired before the write, and the bank noticed in time to skip the write.
     #[error("the lock was lost before the write; nothing was written")]
     LockLost,
     /// The lock was not acquired.
@@ -62,12 +62,12 @@ pub(super) enum BankError {
 }
 
 impl BankError {
-    /// The stable code of the problem, which is also the metric's `result`.
+    /// Returns the stable problem code, which is also the `result` label of the deductions metric.
     pub(super) fn code(&self) -> &'static str {
         self.kind().1
     }
 
-    /// The status and the code. 503 means that a retry may help.
+    /// Returns the HTTP status and the problem code. A 503 means that a retry may help.
     fn kind(&self) -> (StatusCode, &'static str) {
         use StatusCode as Http;
         match self {
@@ -97,6 +97,8 @@ impl BankError {
         }
     }
 
+    /// Returns how long the caller should wait before retrying, or `None` if a retry would not
+    /// help.
     fn retry_after(&self) -> Option<Duration> {
         match self {
             Self::Lock(error) => error.retry_after(),
@@ -106,7 +108,7 @@ impl BankError {
         }
     }
 
-    /// The answer, as defined by RFC 9457.
+    /// Builds the response, which is an RFC 9457 problem document.
     pub(super) fn response(&self) -> Response<String> {
         let (status, code) = self.kind();
         let mut body = json!({
@@ -116,18 +118,22 @@ impl BankError {
             "status": status.as_u16(),
             "detail": self.to_string(),
         });
+
         let mut headers = Vec::new();
-        if let Some(after) = self.retry_after() {
-            body["retryAfterMs"] = json!(after.as_millis());
-            let seconds = after.as_secs() + u64::from(after.subsec_nanos() > 0);
+        if let Some(delay) = self.retry_after() {
+            body["retryAfterMs"] = json!(delay.as_millis());
+            // `Retry-After` takes whole seconds, so round up.
+            let seconds = delay.as_secs() + u64::from(delay.subsec_nanos() > 0);
             headers.push((RETRY_AFTER, HeaderValue::from(seconds)));
         }
         if let Self::Store(StoreError::Stale { token, highest }) = self {
-            (body["fencingToken"], body["highestToken"]) = (json!(token), json!(highest));
+            body["fencingToken"] = json!(token);
+            body["highestToken"] = json!(highest);
         }
         if let Self::Method(allowed) = self {
             headers.push((ALLOW, HeaderValue::from_static(allowed)));
         }
+
         let mut response = typed(status, "application/problem+json", line(&body));
         response.headers_mut().extend(headers);
         response

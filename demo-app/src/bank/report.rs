@@ -1,8 +1,10 @@
-//! Each replica's report for the page: its state, and the locks of its sidecar.
+//! Each replica's report for the live page, which covers the replica's state and its sidecar's
+//! locks.
 //!
-//! The browser cannot call a sidecar, because sidecars refuse requests with an `Origin`. So each replica asks its own
-//! sidecar and writes the answer into the store, where every other replica can read it. No replica needs the address of
-//! another.
+//! The browser cannot call a sidecar directly, because sidecars reject requests that have an
+//! `Origin` header. Instead, each replica queries its own sidecar and writes the result to the
+//! store, where every other replica can read it. This way, replicas do not need to know each
+//! other's addresses.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -15,25 +17,26 @@ use crate::clock;
 
 /// How often a replica writes its report.
 const EVERY: Duration = Duration::from_millis(700);
-/// A replica without a report for this long is not shown.
+/// A replica whose last report is older than this is not displayed.
 const GONE_AFTER_MS: i64 = 4000;
-/// Maximum number of accounts and locks on the page.
+/// The maximum number of accounts, and of locks per replica, that the page displays.
 const SHOWN: usize = 24;
 
-/// Writes this replica's reports until `stop`, and then deletes the last one.
+/// Publishes this replica's report periodically until `stop` is cancelled, and then deletes it.
 pub(super) async fn keep_announcing(bank: &Bank, stop: &CancellationToken) {
     while !stop.is_cancelled() {
         if let Err(error) = bank.store.announce(&bank.replica, &own(bank).await).await {
-            tracing::warn!(%error, "the replica's report was not written");
+            tracing::warn!(%error, "failed to write the replica's report");
         }
         stop.run_until_cancelled(tokio::time::sleep(EVERY)).await;
     }
+
     if let Err(error) = bank.store.withdraw(&bank.replica).await {
-        tracing::warn!(%error, "the replica's report was not deleted and remains until it expires");
+        tracing::warn!(%error, "failed to delete the replica's report; it remains until it expires");
     }
 }
 
-/// This replica's report.
+/// Builds this replica's report.
 pub(super) async fn own(bank: &Bank) -> Value {
     let (sidecar, locks) = match &bank.locks {
         None => (Value::Null, Value::Null),
@@ -42,6 +45,7 @@ pub(super) async fn own(bank: &Bank) -> Value {
             Ok(Err(_)) | Err(_) => ("down".into(), Value::Null),
         },
     };
+
     json!({
         "name": bank.replica,
         "url": bank.url,
@@ -56,19 +60,23 @@ pub(super) async fn own(bank: &Bank) -> Value {
     })
 }
 
-/// The part of a sidecar's list that the page shows; never the id of a lease.
+/// Extracts the fields that the page displays from a sidecar's list of locks. Lease ids are never
+/// included.
 fn held(locks: &Value) -> Value {
     let leases = locks["leases"].as_array().map_or(&[][..], Vec::as_slice);
-    let shown = leases.iter().take(SHOWN).map(|lease| {
+    let displayed = leases.iter().take(SHOWN).map(|lease| {
         json!({
-            "key": lease["key"], "owner": lease["owner"], "state": lease["state"],
-            "fencingToken": lease["fencingToken"], "expiresInMs": lease["expiresInMs"],
+            "key": lease["key"],
+            "owner": lease["owner"],
+            "state": lease["state"],
+            "fencingToken": lease["fencingToken"],
+            "expiresInMs": lease["expiresInMs"],
         })
     });
-    json!({ "leases": shown.collect::<Vec<_>>(), "waiters": count(&locks["waiters"]) })
+    json!({ "leases": displayed.collect::<Vec<_>>(), "waiters": count(&locks["waiters"]) })
 }
 
-/// A number, or the length of a list.
+/// Returns a number as it is, or the length of an array. Anything else counts as zero.
 fn count(value: &Value) -> u64 {
     let length = value
         .as_array()
@@ -76,10 +84,11 @@ fn count(value: &Value) -> u64 {
     value.as_u64().or(length).unwrap_or(0)
 }
 
-/// The data of the page: all replicas, the newest accounts, and the sums.
+/// Returns the data for the live page: all replicas, the newest accounts, and the totals.
 pub(super) async fn overview(bank: &Bank) -> Result<Value, BankError> {
     let accounts = bank.store.newest_accounts(SHOWN).await?;
     let replicas = bank.store.reports(GONE_AFTER_MS).await?;
+
     Ok(json!({
         "replica": bank.replica,
         "nowMs": clock::wall_ms(),
@@ -97,13 +106,16 @@ mod tests {
     fn a_lease_id_never_reaches_the_page() {
         let locks = json!({
             "leases": [{"leaseId": "secret", "key": "account/ann", "owner": "bank-1", "state": "held",
-                        "fencingToken": 7, "expiresInMs": 900}],
+                        "fencingToken": 7,
+                        "expiresInMs": 900}],
             "waiters": [{"key": "account/ann"}, {"key": "account/ann"}],
         });
-        let shown = held(&locks);
-        assert!(!shown.to_string().contains("secret"));
-        assert_eq!(shown["leases"][0]["key"], "account/ann");
-        assert_eq!(shown["waiters"], 2);
+
+        let summary = held(&locks);
+        assert!(!summary.to_string().contains("secret"));
+        assert_eq!(summary["leases"][0]["key"], "account/ann");
+        assert_eq!(summary["waiters"], 2);
+
         assert_eq!(held(&json!({"waiters": 3}))["waiters"], 3);
     }
 }

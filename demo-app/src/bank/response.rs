@@ -1,4 +1,4 @@
-//! Responses of the bank.
+//! Helpers that build the bank's HTTP responses.
 
 use hyper::header::HeaderValue;
 use hyper::{Response, StatusCode};
@@ -6,12 +6,17 @@ use serde::Serialize;
 
 use super::page;
 
-/// A response that browsers must not cache or reinterpret.
-pub(super) fn typed(status: StatusCode, media: &'static str, body: String) -> Response<String> {
+/// Builds a response, with headers that stop browsers from caching it or guessing its content type.
+pub(super) fn typed(
+    status: StatusCode,
+    media_type: &'static str,
+    body: String,
+) -> Response<String> {
     let mut response = Response::new(body);
     *response.status_mut() = status;
+
     for (name, value) in [
-        ("content-type", media),
+        ("content-type", media_type),
         ("cache-control", "no-store"),
         ("content-security-policy", page::POLICY),
         ("x-content-type-options", "nosniff"),
@@ -20,10 +25,12 @@ pub(super) fn typed(status: StatusCode, media: &'static str, body: String) -> Re
         let value = HeaderValue::from_static(value);
         response.headers_mut().insert(name, value);
     }
+
     response
 }
 
-/// A JSON body with a newline, so that a terminal shows answers on separate lines.
+/// Serializes a JSON body with a trailing newline, so that a terminal shows each response on its
+/// own line.
 pub(super) fn line(value: &impl Serialize) -> String {
     serde_json::to_string(value).unwrap_or_default() + "\n"
 }

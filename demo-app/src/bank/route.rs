@@ -1,4 +1,4 @@
-//! Routes requests to verbs and returns their answers.
+//! Routes requests to their handlers, and turns the results into responses.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,11 +18,13 @@ use super::{
 use crate::store::USER;
 use crate::units::parse_duration;
 
-/// Answers a request.
+/// Handles one request. Errors are returned as problem documents.
 pub(super) async fn answer(bank: Arc<Bank>, request: Request<Incoming>) -> Response<String> {
-    let (method, path) = (request.method().clone(), request.uri().path().to_owned());
+    let method = request.method().clone();
+    let path = request.uri().path().to_owned();
     let segments: Vec<&str> = path.split('/').skip(1).collect();
-    let answer = match methods(&segments) {
+
+    let result = match methods(&segments) {
         None => Err(BankError::NoRoute),
         Some(allowed) if !allowed.split(", ").any(|m| m == method) => {
             Err(BankError::Method(allowed))
@@ -30,14 +32,19 @@ pub(super) async fn answer(bank: Arc<Bank>, request: Request<Incoming>) -> Respo
         Some(_) if method == "GET" => read(&bank, &segments).await,
         Some(_) => write(&bank, &segments, request).await,
     };
-    match &answer {
-        Ok(answer) => tracing::debug!(%method, path, status = answer.status().as_u16(), "answered"),
+
+    match &result {
+        Ok(response) => {
+            tracing::debug!(%method, path, status = response.status().as_u16(), "handled");
+        }
         Err(error) => tracing::debug!(%method, path, code = error.code(), %error, "refused"),
     }
-    answer.unwrap_or_else(|error| error.response())
+
+    result.unwrap_or_else(|error| error.response())
 }
 
-/// The methods of a path. Clients use both `/api/order/1` and `/api/orders/1`.
+/// Returns the methods that a path allows, formatted for an `Allow` header, or `None` for an
+/// unknown path. Clients use both `/api/order/1` and `/api/orders/1`.
 fn methods(path: &[&str]) -> Option<&'static str> {
     match path {
         ["api", "balance", "init"] | ["api", "deduct" | "payment" | "order" | "orders"] => {
@@ -52,6 +59,7 @@ fn methods(path: &[&str]) -> Option<&'static str> {
     }
 }
 
+/// Handles a `GET` request.
 async fn read(bank: &Bank, path: &[&str]) -> Result<Response<String>, BankError> {
     Ok(match path {
         ["api", "balance"] => ok(&api::account(bank, USER).await?),
@@ -67,32 +75,36 @@ async fn read(bank: &Bank, path: &[&str]) -> Result<Response<String>, BankError>
         ["metrics"] => {
             let totals = bank.store.totals().await?;
             let text = metrics::text(&totals, bank.mode, &bank.deductions.lock())?;
-            let media = "text/plain; version=0.0.4; charset=utf-8";
-            typed(StatusCode::OK, media, text)
+            let media_type = "text/plain; version=0.0.4; charset=utf-8";
+            typed(StatusCode::OK, media_type, text)
         }
         _ => {
-            let (media, text) = page::file(&path.join("/")).ok_or(BankError::NoRoute)?;
-            typed(StatusCode::OK, media, text.to_owned())
+            let (media_type, text) = page::file(&path.join("/")).ok_or(BankError::NoRoute)?;
+            typed(StatusCode::OK, media_type, text.to_owned())
         }
     })
 }
 
+/// Handles a `POST` or `PATCH` request.
 async fn write(
     bank: &Bank,
     path: &[&str],
     request: Request<Incoming>,
 ) -> Result<Response<String>, BankError> {
     let (head, body) = request.into_parts();
-    let (caller, body) = (caller(&head.headers)?, &fields(body).await?);
+    let caller = caller(&head.headers)?;
+    let body = &fields(body).await?;
+
     let create = async |id: &str| {
         let order = api::create_order(bank, id, body, caller).await?;
         Ok(typed(StatusCode::CREATED, "application/json", line(&order)))
     };
+
     match path {
         ["api", "balance", "init"] => Ok(ok(&api::open_account(bank, body).await?)),
         ["api", "deduct"] => Ok(ok(&api::deduct(bank, body, caller).await?)),
         ["api", "payment"] => Ok(ok(&api::pay(bank, body, caller).await?)),
-        // Collisions of 32-bit ids are possible. They are answered with 409, and a retry succeeds.
+        // Random 32-bit ids can collide. The caller then gets a 409, and a retry picks another id.
         ["api", "order" | "orders"] => create(&format!("{:08x}", rand::random::<u32>())).await,
         ["api", "order" | "orders", id] if head.method == "PATCH" || body.status()?.is_some() => {
             Ok(ok(&api::change_order(bank, id, body, caller).await?))
@@ -102,17 +114,19 @@ async fn write(
     }
 }
 
-/// The caller's headers.
+/// Parses `X-Fence-Token` and `X-Simulate-Delay`.
 fn caller(headers: &HeaderMap) -> Result<Caller, BankError> {
-    // A value that is not ASCII is refused like an empty one.
-    let text = |name| Some(headers.get(name)?.to_str().unwrap_or_default());
-    let token = text("x-fence-token").map(|text| match text.parse() {
+    // A value that is not ASCII is treated as empty, and therefore rejected.
+    let header = |name| Some(headers.get(name)?.to_str().unwrap_or_default());
+
+    let token = header("x-fence-token").map(|text| match text.parse() {
         Ok(token @ 1..=MAX_TOKEN) => Ok(token),
         _ => Err(format!(
             "X-Fence-Token: write a whole number from 1 to {MAX_TOKEN}"
         )),
     });
-    let delay = text("x-simulate-delay").map_or(Ok(Duration::ZERO), |text| {
+
+    let delay = header("x-simulate-delay").map_or(Ok(Duration::ZERO), |text| {
         let milliseconds = text.parse().map(Duration::from_millis);
         match milliseconds.or_else(|_| parse_duration(text)) {
             Ok(delay) if delay <= MAX_DELAY => Ok(delay),
@@ -121,12 +135,14 @@ fn caller(headers: &HeaderMap) -> Result<Caller, BankError> {
             )),
         }
     });
+
     Ok(Caller {
         token: token.transpose().map_err(BankError::Invalid)?,
         delay: delay.map_err(BankError::Invalid)?,
     })
 }
 
+/// Reads and parses a request body, enforcing the size limit and the read timeout.
 async fn fields(body: Incoming) -> Result<Fields, BankError> {
     match tokio::time::timeout(READ_LIMIT, Limited::new(body, MAX_BODY).collect()).await {
         Ok(Ok(body)) => Fields::parse(&body.to_bytes()),
@@ -149,10 +165,10 @@ mod tests {
     fn headers(pairs: &[(&'static str, &'static str)]) -> HeaderMap {
         pairs
             .iter()
-            .map(|(n, v)| {
+            .map(|(name, value)| {
                 (
-                    hyper::header::HeaderName::from_static(n),
-                    HeaderValue::from_static(v),
+                    hyper::header::HeaderName::from_static(name),
+                    HeaderValue::from_static(value),
                 )
             })
             .collect()
@@ -160,25 +176,31 @@ mod tests {
 
     #[test]
     fn a_callers_headers_are_read_or_refused() {
-        let read = caller(&headers(&[
+        let parsed = caller(&headers(&[
             ("x-fence-token", "9007199254740991"),
             ("x-simulate-delay", "250ms"),
         ]))
         .unwrap();
         assert_eq!(
-            (read.token, read.delay),
+            (parsed.token, parsed.delay),
             (Some(MAX_TOKEN), Duration::from_millis(250))
         );
-        for bad in ["0", "-1", "1.5", "9007199254740992", "", "x"] {
-            let e = caller(&headers(&[("x-fence-token", bad)])).unwrap_err();
-            assert_eq!(e.code(), "invalid", "{bad}");
+
+        for invalid in ["0", "-1", "1.5", "9007199254740992", "", "x"] {
+            let error = caller(&headers(&[("x-fence-token", invalid)])).unwrap_err();
+            assert_eq!(error.code(), "invalid", "{invalid}");
         }
-        let ten = caller(&headers(&[("x-simulate-delay", "10000")])).unwrap();
-        assert_eq!(ten.delay, Duration::from_secs(10), "milliseconds");
-        for bad in ["300001", "301s", "-1s", "-1", "1.5", ""] {
+
+        let bare_number = caller(&headers(&[("x-simulate-delay", "10000")])).unwrap();
+        assert_eq!(
+            bare_number.delay,
+            Duration::from_secs(10),
+            "a bare number means milliseconds"
+        );
+        for invalid in ["300001", "301s", "-1s", "-1", "1.5", ""] {
             assert!(
-                caller(&headers(&[("x-simulate-delay", bad)])).is_err(),
-                "{bad}"
+                caller(&headers(&[("x-simulate-delay", invalid)])).is_err(),
+                "{invalid}"
             );
         }
     }

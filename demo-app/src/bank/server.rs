@@ -1,4 +1,5 @@
-//! Accepts connections, limits their number and duration, and shuts them down.
+//! The bank's HTTP server. It accepts connections, enforces their limits, and shuts them down
+//! gracefully.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -15,40 +16,45 @@ use tokio_util::task::TaskTracker;
 use super::limits::{MAX_CONNECTIONS, READ_LIMIT};
 use super::{Bank, route};
 
-/// How long pending requests may take at shutdown.
+/// How long pending requests may take to finish during shutdown.
 const GRACE: Duration = Duration::from_secs(10);
 
-/// Serves until `stop`, then waits up to [`GRACE`] for pending requests.
+/// Serves until `stop` is cancelled, and then waits up to [`SHUTDOWN_GRACE_PERIOD`] for pending
+/// requests.
 pub(super) async fn serve(listener: TcpListener, bank: &Arc<Bank>, stop: &CancellationToken) {
     let mut connections = JoinSet::new();
-    // Requests run in their own tasks, not in that of their connection, so that a caller that disconnects does not
-    // abort one between its lock and its release.
+    // Each request runs in a task of its own rather than in its connection's task. Otherwise a
+    // caller that disconnects could abort a request between acquiring a lock and releasing it.
     let requests = TaskTracker::new();
+
     loop {
         let accepted = tokio::select! {
             () = stop.cancelled() => break,
             Some(_) = connections.join_next() => continue,
             accepted = listener.accept(), if connections.len() < MAX_CONNECTIONS => accepted,
         };
+
         match accepted {
             Ok((socket, _)) => {
-                let (bank, requests) = (bank.clone(), requests.clone());
+                let bank = bank.clone();
+                let requests = requests.clone();
                 connections.spawn(connection(socket, bank, requests, stop.clone()));
             }
             Err(error) => {
-                tracing::warn!(%error, "a connection was not accepted");
+                tracing::warn!(%error, "failed to accept a connection");
                 // The process has probably run out of file descriptors. Waiting avoids a busy loop.
                 tokio::time::sleep(Duration::from_millis(50)).await;
             }
         }
     }
+
     drop(listener);
     requests.close();
-    let ended = async {
+    let drained = async {
         while connections.join_next().await.is_some() {}
         requests.wait().await;
     };
-    if tokio::time::timeout(GRACE, ended).await.is_err() {
+    if tokio::time::timeout(GRACE, drained).await.is_err() {
         tracing::warn!("pending requests were aborted");
     }
 }
@@ -59,24 +65,26 @@ async fn connection(
     requests: TaskTracker,
     stop: CancellationToken,
 ) {
-    // If this fails, only the latency is higher.
+    // A failure here only increases latency.
     let _ = socket.set_nodelay(true);
+
     let service = service_fn(|request| requests.spawn(route::answer(bank.clone(), request)));
-    let served = http1::Builder::new()
+    let serving = http1::Builder::new()
         .timer(TokioTimer::new())
         .header_read_timeout(READ_LIMIT)
         .max_headers(64)
         .max_buf_size(16 << 10)
         .serve_connection(TokioIo::new(socket), service);
-    let mut served = pin!(served);
-    let ended = tokio::select! {
-        ended = &mut served => ended,
+
+    let mut serving = pin!(serving);
+    let result = tokio::select! {
+        result = &mut serving => result,
         () = stop.cancelled() => {
-            served.as_mut().graceful_shutdown();
-            served.await
+            serving.as_mut().graceful_shutdown();
+            serving.await
         }
     };
-    if let Err(error) = ended {
-        tracing::debug!(%error, "a connection ended");
+    if let Err(error) = result {
+        tracing::debug!(%error, "a connection closed with an error");
     }
 }

@@ -1,4 +1,4 @@
-//! Errors of calls to the sidecar.
+//! The errors of the sidecar client, and how responses map to them.
 
 use std::time::Duration;
 
@@ -11,29 +11,31 @@ use crate::http::HttpError;
 /// The reason why a lock was not acquired, or was lost.
 #[derive(Debug, thiserror::Error)]
 pub enum PawlError {
-    /// 423: another owner held the key for the whole wait.
+    /// 423: another owner still held the key when the wait timed out.
     #[error("it is held by {holder}")]
     Held {
         /// The holder's display name.
         holder: String,
-        /// The earliest useful time to retry.
+        /// The minimum time to wait before retrying.
         retry_after: Duration,
     },
-    /// 429 or 503: a limit is reached, the sidecar is draining, or the backend does not answer.
+    /// 429 or 503: a limit has been reached, the sidecar is draining, or the backend is not
+    /// responding.
     #[error("{detail}")]
     Unavailable {
         /// The sidecar's explanation.
         detail: String,
-        /// The earliest useful time to retry.
+        /// The minimum time to wait before retrying.
         retry_after: Duration,
     },
     /// 410: the lease was lost or has expired.
     #[error("the lock had been lost: {reason}")]
     Lost {
-        /// The reason.
+        /// The sidecar's explanation.
         reason: String,
     },
-    /// Any other refusal: a bug or a wrong configuration of the client, so a retry does not help.
+    /// Any other error status. It points to a bug or a misconfiguration in the client, so retrying
+    /// does not help.
     #[error("the sidecar refused ({status}): {detail}")]
     Refused {
         /// The HTTP status.
@@ -41,23 +43,24 @@ pub enum PawlError {
         /// The sidecar's explanation.
         detail: String,
     },
-    /// No answer. The client must assume that nothing was granted.
+    /// No response arrived. The caller must assume that nothing was granted.
     #[error(transparent)]
     Unknown(#[from] HttpError),
-    /// An answer that does not conform to the API. It is not a grant.
+    /// The response does not conform to the API. The caller must not treat it as a grant.
     #[error("the sidecar's answer makes no sense: {0}")]
     Strange(&'static str),
 }
 
 impl PawlError {
-    /// The error in a problem: the data of a stream's event `failed`.
+    /// Converts a problem document that carries its own HTTP status, such as the data of a `failed`
+    /// stream event.
     pub fn of(body: &Value) -> Self {
         let status = body["status"].as_u64().and_then(|s| u16::try_from(s).ok());
         let status = status.and_then(|s| StatusCode::from_u16(s).ok());
         problem(status.unwrap_or(StatusCode::INTERNAL_SERVER_ERROR), body)
     }
 
-    /// When to retry; `None` if a retry does not help.
+    /// Returns how long to wait before retrying, or `None` if the error is permanent.
     pub fn retry_after(&self) -> Option<Duration> {
         match self {
             Self::Held { retry_after, .. } | Self::Unavailable { retry_after, .. } => {
@@ -69,28 +72,32 @@ impl PawlError {
     }
 }
 
-/// The JSON of the answer (null if it has none), or its error.
-pub(super) fn check(answer: &Response<Bytes>) -> Result<Value, PawlError> {
-    let body: Option<Value> = serde_json::from_slice(answer.body()).ok();
-    let status = answer.status();
+/// Returns the JSON body of a successful response (null if the body is empty), or converts an error
+/// response to a [`PawlError`].
+pub(super) fn check(response: &Response<Bytes>) -> Result<Value, PawlError> {
+    let body: Option<Value> = serde_json::from_slice(response.body()).ok();
+    let status = response.status();
+
     if status.is_success() {
         return match body {
             Some(body) => Ok(body),
-            None if answer.body().is_empty() => Ok(Value::Null),
+            None if response.body().is_empty() => Ok(Value::Null),
             None => Err(PawlError::Strange("not JSON")),
         };
     }
+
     Err(problem(status, &body.unwrap_or_default()))
 }
 
-/// Parses an RFC 9457 problem.
+/// Converts an RFC 9457 problem document to an error.
 fn problem(status: StatusCode, body: &Value) -> PawlError {
-    let text = |name: &str| body[name].as_str().map(str::to_owned);
-    let detail = text("detail")
-        .or(text("title"))
+    let field = |name: &str| body[name].as_str().map(str::to_owned);
+    let detail = field("detail")
+        .or(field("title"))
         .unwrap_or_else(|| status.to_string());
     let retry_after = Duration::from_millis(body["retryAfterMs"].as_u64().unwrap_or(1000));
-    let holder = || text("holder").or(body["holder"]["owner"].as_str().map(str::to_owned));
+    let holder = || field("holder").or(body["holder"]["owner"].as_str().map(str::to_owned));
+
     match status {
         StatusCode::LOCKED => PawlError::Held {
             holder: holder().unwrap_or("someone else".into()),
@@ -101,7 +108,7 @@ fn problem(status: StatusCode, body: &Value) -> PawlError {
             retry_after,
         },
         StatusCode::GONE => PawlError::Lost {
-            reason: text("reason").unwrap_or(detail),
+            reason: field("reason").unwrap_or(detail),
         },
         other => PawlError::Refused {
             status: other.as_u16(),

@@ -1,4 +1,5 @@
-//! A lock that is bound to its connection, and the events of its life (`text/event-stream`).
+//! A lock that is tied to its connection and reports its state as server-sent events
+//! (`text/event-stream`).
 
 use http_body_util::BodyExt;
 use hyper::body::Incoming;
@@ -7,16 +8,17 @@ use serde_json::Value;
 /// Maximum length of an event, in bytes.
 const EVENT_LIMIT: usize = 64 << 10;
 
-/// One event.
+/// A server-sent event from a [`LockStream`].
 #[derive(Debug, Clone, PartialEq)]
 pub struct Event {
-    /// `queued`, `granted`, `renewed`, `uncertain`, `lost`.
+    /// The event type, such as `queued`, `granted`, `renewed`, `uncertain`, `lost` or `failed`.
     pub name: String,
-    /// The data of the event; null if it has none.
+    /// The JSON payload, or null if the event has none.
     pub data: Value,
 }
 
-/// A place in the queue, and then the lock. Dropping it gives up either.
+/// A streaming acquire, which first waits in the queue and then holds the lock. Dropping it leaves
+/// the queue or releases the lock.
 #[derive(Debug)]
 pub struct Stream {
     body: Incoming,
@@ -25,39 +27,46 @@ pub struct Stream {
 
 impl Stream {
     pub(super) fn new(body: Incoming) -> Self {
-        let unread = Vec::new();
-        Self { body, unread }
+        Self {
+            body,
+            unread: Vec::new(),
+        }
     }
 
-    /// The next event; `None` if the stream has ended, which also ends the lock. Cancel safe.
+    /// Returns the next event, or `None` if the stream has closed, in which case the lock is no
+    /// longer held. Cancel safe.
     pub async fn next(&mut self) -> Option<Event> {
         loop {
-            // An empty line ends an event.
-            while let Some(end) = self.unread.windows(2).position(|two| two == b"\n\n") {
+            // Events are terminated by an empty line.
+            while let Some(end) = self.unread.windows(2).position(|pair| pair == b"\n\n") {
                 if let Some(event) = parse(self.unread.drain(..end + 2).as_slice()) {
                     return Some(event);
                 }
             }
+
             if self.unread.len() > EVENT_LIMIT {
                 return None;
             }
+
             let frame = self.body.frame().await?.ok()?;
             self.unread.extend(frame.into_data().unwrap_or_default());
         }
     }
 }
 
-/// Parses one event; `None` for a comment, which only keeps the connection alive.
+/// Parses one event. Returns `None` for a comment, which the sidecar sends only to keep the
+/// connection alive.
 fn parse(bytes: &[u8]) -> Option<Event> {
     let text = String::from_utf8_lossy(bytes);
     let field = |name: &str| {
         text.lines()
             .find_map(|line| line.strip_prefix(name)?.strip_prefix(':'))
-            .map(|v| v.strip_prefix(' ').unwrap_or(v))
+            .map(|value| value.strip_prefix(' ').unwrap_or(value))
     };
+
     let name = field("event")?.to_owned();
     let data = field("data")
-        .and_then(|d| serde_json::from_str(d).ok())
+        .and_then(|json| serde_json::from_str(json).ok())
         .unwrap_or_default();
     Some(Event { name, data })
 }
@@ -71,6 +80,7 @@ mod tests {
         let event = parse(b"event: granted\nid: 7\ndata: {\"fencingToken\":9}").unwrap();
         assert_eq!(event.name, "granted");
         assert_eq!(event.data["fencingToken"], 9);
+
         assert_eq!(parse(b": keep-alive"), None);
         assert_eq!(parse(b"event:lost").unwrap().data, Value::Null);
     }

@@ -1,4 +1,4 @@
-//! The terms of an acquire.
+//! The options of an acquire request.
 
 use std::time::Duration;
 
@@ -6,27 +6,30 @@ use serde_json::{Value, json};
 
 use crate::units::format_duration;
 
-/// The terms of an acquire. For `None`, the policy's value applies.
+/// The options of an acquire request. A field that is `None` takes its value from the policy.
 #[derive(Debug, Clone, Default)]
 pub struct Terms {
-    /// How long the lease lives without a renewal.
+    /// How long the lease lasts without a renewal.
     pub ttl: Option<Duration>,
     /// How long to wait in the queue.
     pub wait: Option<Duration>,
-    /// The owner name that others see.
+    /// The display name that other clients see.
     pub owner: Option<String>,
-    /// Whether the sidecar renews it (`true`) or [`super::Pawl::renew`] does (`false`).
+    /// Whether the sidecar renews the lease. If `false`, the caller must call
+    /// [`super::PawlClient::renew`].
     pub auto_renew: Option<bool>,
 }
 
 impl Terms {
-    /// The body of an acquire. It omits unused fields, because the sidecar refuses unknown ones.
+    /// Builds the JSON body of an acquire request. Unset options are omitted, because the sidecar
+    /// rejects fields that it does not know.
     pub(super) fn body(&self, keys: Option<&[&str]>) -> Value {
         let renew = |auto: bool| if auto { "auto" } else { "manual" };
+
         let mut body = json!({});
         for (name, value) in [
-            ("ttl", self.ttl.map(|d| format_duration(d).into())),
-            ("wait", self.wait.map(|d| format_duration(d).into())),
+            ("ttl", self.ttl.map(|ttl| format_duration(ttl).into())),
+            ("wait", self.wait.map(|wait| format_duration(wait).into())),
             ("owner", self.owner.clone().map(Value::from)),
             ("renew", self.auto_renew.map(|auto| renew(auto).into())),
             ("keys", keys.map(Value::from)),
@@ -35,6 +38,7 @@ impl Terms {
                 body[name] = value;
             }
         }
+
         body
     }
 }

@@ -1,4 +1,4 @@
-//! The replicas of the bank in one lock mode, and a client for them.
+//! Starts the bank replicas for one lock mode, and provides a client for them.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -16,23 +16,22 @@ use crate::http::{Client, HttpError};
 use crate::supervisor::{Program, Supervisor, ports::free_address};
 use crate::units::format_duration;
 
-/// Timeout for an answer.
 const ANSWER: Duration = Duration::from_secs(90);
-/// How long a deduction that was refused temporarily is retried.
+/// How long to keep retrying a deduction that fails with a transient error.
 const PATIENCE: Duration = Duration::from_secs(45);
 
-/// Running replicas.
+/// A group of running replicas that use the same lock mode.
 #[derive(Debug)]
 pub(super) struct Banks {
     pub(super) replicas: Vec<Replica>,
     pub(super) supervisor: Supervisor,
 }
 
-/// A client of one replica.
+/// A client for one replica.
 #[derive(Debug)]
 pub(super) struct Replica(Client);
 
-/// An account, as the bank shows it.
+/// An account, as returned by the bank's API.
 #[derive(Debug, Clone, Copy, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(super) struct Account {
@@ -49,42 +48,46 @@ pub(super) struct Account {
 #[derive(Debug, Clone, PartialEq)]
 pub(super) enum Outcome {
     Applied {
-        /// How long it waited for others.
+        /// How long the deduction waited for other requests.
         waited: Duration,
-        /// From when until when the replica relied on its lock, if it had one.
+        /// The interval during which the replica relied on its lock, if it had one.
         held: Option<(Instant, Instant)>,
     },
-    /// Refused, with the problem's code.
+    /// The bank refused the deduction with this problem code.
     Refused(String),
     /// It is unknown whether the deduction was applied.
     Unknown,
 }
 
 impl Banks {
-    /// Starts a replica for each address, or on a free port for `None`, and waits until all are ready.
+    /// Starts one replica for each entry of `addresses`, and waits until all are ready. `None`
+    /// selects a free port.
     pub(super) async fn start(
-        stage: &Stage<'_>,
+        env: &Stage<'_>,
         mode: LockMode,
         think: Duration,
         addresses: &[Option<SocketAddr>],
     ) -> Result<Self, CommandError> {
         let path = std::env::current_exe().map_err(failed("the program cannot find itself"))?;
-        let sidecars = stage.sidecars.urls.iter().cycle();
-        let (mut replicas, mut programs) = (Vec::new(), Vec::new());
+        let sidecars = env.sidecars.urls.iter().cycle();
+
+        let mut replicas = Vec::new();
+        let mut programs = Vec::new();
         for (number, (address, sidecar)) in (1..).zip(addresses.iter().zip(sidecars)) {
             let address = address.map_or_else(free_address, Ok)?;
             let name = format!("{}-{number}", mode.name());
             let client = Client::new(&format!("http://{address}"));
             replicas.push(Replica(client.map_err(failed("the bank's address"))?));
+
             programs.push(Program {
                 name: format!("bank {name}"),
                 path: path.clone(),
                 command: Some("bank"),
                 probe: address,
-                log: stage.logs.join(format!("bank-{name}.log")),
+                log: env.logs.join(format!("bank-{name}.log")),
                 variables: vec![
                     ("BANK_LISTEN", address.to_string()),
-                    ("BANK_STORE", stage.store.clone()),
+                    ("BANK_STORE", env.store.clone()),
                     ("BANK_NAME", name),
                     ("LOCK_MODE", mode.name().to_owned()),
                     ("LOCK_WAIT", "30s".to_owned()),
@@ -94,6 +97,7 @@ impl Banks {
                 ],
             });
         }
+
         Ok(Self {
             replicas,
             supervisor: Supervisor::start(programs).await?,
@@ -113,27 +117,32 @@ impl Replica {
         account_in(self.0.get(&format!("/api/balance/{user}"), ANSWER).await)
     }
 
-    /// Sends a deduction, and retries while the bank answers that nothing was written and that a retry may help.
-    /// Also returns the time from the first attempt to the last answer.
+    /// Sends a deduction, and retries for as long as the bank responds that nothing was written and
+    /// that a retry may help. Returns the outcome, and the time from the first attempt to the last
+    /// response.
     pub(super) async fn deduct(&self, user: &str, amount: i64) -> (Outcome, Duration) {
-        let (began, request) = (clock::now(), json!({"userId": user, "amount": amount}));
+        let started_at = clock::now();
+        let request = json!({"userId": user, "amount": amount});
+
         loop {
-            let Ok(answer) = self.0.post("/api/deduct", &request, ANSWER).await else {
-                return (Outcome::Unknown, began.elapsed());
+            let Ok(response) = self.0.post("/api/deduct", &request, ANSWER).await else {
+                return (Outcome::Unknown, started_at.elapsed());
             };
-            let body: Value = serde_json::from_slice(answer.body()).unwrap_or_default();
+
+            let body: Value = serde_json::from_slice(response.body()).unwrap_or_default();
             let retry_after = body["retryAfterMs"].as_u64();
-            let Some(longest) = retry_after.filter(|_| began.elapsed() < PATIENCE) else {
-                return (Outcome::of(&body), began.elapsed());
+            let Some(max_delay_ms) = retry_after.filter(|_| started_at.elapsed() < PATIENCE) else {
+                return (Outcome::of(&body), started_at.elapsed());
             };
-            let pause = rand::random_range(10..=longest.clamp(20, 1000));
-            tokio::time::sleep(Duration::from_millis(pause)).await;
+
+            let delay_ms = rand::random_range(10..=max_delay_ms.clamp(20, 1000));
+            tokio::time::sleep(Duration::from_millis(delay_ms)).await;
         }
     }
 }
 
 impl Outcome {
-    /// Reads a receipt or a problem.
+    /// Parses a response body, which is either a receipt or a problem document.
     fn of(body: &Value) -> Self {
         let instant = |name: &str| Instant::deserialize(&body["lock"][name]).ok();
         match (body["waitedMs"].as_u64(), body["code"].as_str()) {
@@ -141,15 +150,17 @@ impl Outcome {
                 waited: Duration::from_millis(waited),
                 held: instant("heldFrom").zip(instant("heldUntil")),
             },
-            // The only problem after which the write may have been applied.
+            // `unconfirmed` is the only problem code after which the write may have been applied.
             (None, Some("unconfirmed") | None) => Self::Unknown,
             (None, Some(code)) => Self::Refused(code.to_owned()),
         }
     }
 }
 
-fn account_in(answer: Result<Response<Bytes>, HttpError>) -> Result<Account, CommandError> {
-    let body = answer.map_err(failed("a bank did not answer"))?.into_body();
+fn account_in(response: Result<Response<Bytes>, HttpError>) -> Result<Account, CommandError> {
+    let body = response
+        .map_err(failed("a bank did not answer"))?
+        .into_body();
     let account = serde_json::from_slice(&body).map_err(|_| String::from_utf8_lossy(&body));
     account.map_err(failed("a bank did not answer with an account"))
 }

@@ -8,7 +8,8 @@ use clap::Args;
 
 use crate::units::parse_duration;
 
-/// Starts banks and sidecars, runs deductions concurrently in every lock mode, and checks the results.
+/// Starts banks and sidecars, runs deductions concurrently in every lock mode, and checks the
+/// results.
 #[derive(Debug, Clone, Args)]
 #[command(after_help = "\
 EXAMPLES
@@ -23,7 +24,8 @@ Exits 1 when a lock mode lost an update, and also when the unlocked mode did not
 --backend becomes a policy file; a password in it goes into a file that only the sidecars read.
 docs/demos.md shows crashes, late writes, queues and a Redlock that loses nodes.")]
 pub struct Options {
-    /// Where locks are stored: memory, redis://…, redlock:A,B,C, sentinel:NAME@A,B,C, cluster:A,B,C, etcd://A,B,C, postgres://… or zookeeper://A,B,C
+    /// Where locks are stored: memory, redis://…, redlock:A,B,C, sentinel:NAME@A,B,C,
+    /// cluster:A,B,C, etcd://A,B,C, postgres://… or zookeeper://A,B,C
     #[arg(
         long,
         env = "BACKEND",
@@ -37,11 +39,12 @@ pub struct Options {
     #[arg(long, default_value = "target/race", value_name = "DIR")]
     pub out: PathBuf,
 
-    /// The sidecar's program. Default: pawl-sidecar beside this program or on the PATH
+    /// The sidecar executable. Default: pawl-sidecar next to this program or on the PATH
     #[arg(long, value_name = "PATH")]
     pub sidecar_bin: Option<PathBuf>,
 
-    /// The banks' store: a SQLite file in a temporary directory, or postgres://…
+    /// The banks' store: a SQLite file or postgres://…. Default: a SQLite file in a temporary
+    /// directory
     #[arg(
         long,
         env = "RACE_STORE",
@@ -50,11 +53,11 @@ pub struct Options {
     )]
     pub store: Option<String>,
 
-    /// Bank replicas in the large rounds
+    /// The number of bank replicas in the large rounds
     #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u16).range(2..=50))]
     pub replicas: u16,
 
-    /// The pause between the check and the write
+    /// The pause between checking the balance and writing it
     #[arg(long, default_value = "20ms", value_parser = parse_duration, value_name = "DURATION")]
     pub think: Duration,
 

@@ -1,6 +1,6 @@
 //! The results of all rounds, as a table for the terminal and as `race.json`.
 //!
-//! The format of `race.json` is an interface, which `demo-app/README.md` describes.
+//! Other programs depend on the format of `race.json`, which `demo-app/README.md` describes.
 
 use comfy_table::{CellAlignment, Table, TableComponent, presets::UTF8_HORIZONTAL_ONLY};
 use serde_json::{Value, json};
@@ -9,7 +9,7 @@ use super::round::{AMOUNT, BALANCE, Round};
 use super::stage::Stage;
 use crate::clock;
 
-/// A column of the table: its head, and its text for a round.
+/// A table column: its header, and a function that formats its cell for a round.
 type Column = (&'static str, fn(&Round) -> String);
 
 const COLUMNS: [Column; 11] = [
@@ -29,33 +29,39 @@ const COLUMNS: [Column; 11] = [
 /// The results of a run.
 #[derive(Debug)]
 pub(super) struct Report {
-    /// The kind of the backend.
+    /// The backend's kind, such as `memory` or `redis`.
     pub(super) backend: &'static str,
     pub(super) rounds: Vec<Round>,
-    /// The faults of all rounds. The run has passed if there are none.
+    /// The failed checks of all rounds. The run passed if there are none.
     pub(super) failures: Vec<String>,
     started_at_ms: i64,
     seconds: f64,
 }
 
 impl Report {
-    pub(super) fn new(stage: &Stage<'_>, rounds: Vec<Round>) -> Self {
+    pub(super) fn new(env: &Stage<'_>, rounds: Vec<Round>) -> Self {
         let mut failures = Vec::new();
         for round in &rounds {
             let name = format!("mode {}, {} replicas", round.mode.name(), round.replicas);
-            failures.extend(round.faults.iter().map(|fault| format!("{name}: {fault}")));
+            failures.extend(
+                round
+                    .faults
+                    .iter()
+                    .map(|failure| format!("{name}: {failure}")),
+            );
         }
-        let took = stage.began.elapsed();
+
+        let elapsed = env.began.elapsed();
         Self {
-            backend: stage.backend,
+            backend: env.backend,
             rounds,
             failures,
-            started_at_ms: clock::wall_ms() - i64::try_from(took.as_millis()).unwrap_or(0),
-            seconds: (took.as_secs_f64() * 10.0).round() / 10.0,
+            started_at_ms: clock::wall_ms() - i64::try_from(elapsed.as_millis()).unwrap_or(0),
+            seconds: (elapsed.as_secs_f64() * 10.0).round() / 10.0,
         }
     }
 
-    /// The table with its title, and the verdict.
+    /// Renders the title, the table, and whether the run passed.
     pub(super) fn table(&self) -> String {
         let cells = |round| COLUMNS.map(|(_, cell)| cell(round));
         let mut table = Table::new();
@@ -63,41 +69,60 @@ impl Report {
             .load_preset(UTF8_HORIZONTAL_ONLY)
             .remove_style(TableComponent::HorizontalLines)
             .remove_style(TableComponent::MiddleIntersections)
-            .set_header(COLUMNS.map(|(head, _)| head))
+            .set_header(COLUMNS.map(|(header, _)| header))
             .add_rows(self.rounds.iter().map(cells));
-        for numbers in table.column_iter_mut().skip(1) {
-            numbers.set_cell_alignment(CellAlignment::Right);
-            numbers.set_padding((0, 1));
+
+        // Every column but the first holds numbers.
+        for column in table.column_iter_mut().skip(1) {
+            column.set_cell_alignment(CellAlignment::Right);
+            column.set_padding((0, 1));
         }
-        let verdict = match &self.failures[..] {
+
+        let summary = match &self.failures[..] {
             [] => "PASSED: no lock mode lost an update, and the unlocked mode did.".to_owned(),
             failures => format!("FAILED\n  {}", failures.join("\n  ")),
         };
         let backend = self.backend;
         format!(
-            "Deductions of {AMOUNT} from a balance of {BALANCE}, all at the same instant; Pawl's backend is {backend}\n{table}\n{verdict}"
+            "Deductions of {AMOUNT} from a balance of {BALANCE}, all at the same instant; Pawl's backend is {backend}\n{table}\n{summary}"
         )
     }
 
-    /// The whole of `race.json`.
+    /// Returns the contents of `race.json`.
     pub(super) fn json(&self) -> Value {
         let rows = |row: fn(&Round) -> Value| self.rounds.iter().map(row).collect::<Value>();
-        let race = rows(|r| {
+        let race = rows(|round| {
             json!({
-                "mode": r.mode.name(), "replicas": r.replicas, "operations": r.operations, "expected": r.expected,
-                "actual": r.actual, "lostUpdates": r.lost_updates, "p50Ms": r.p50_ms, "p99Ms": r.p99_ms,
+                "mode": round.mode.name(),
+                "replicas": round.replicas,
+                "operations": round.operations,
+                "expected": round.expected,
+                "actual": round.actual,
+                "lostUpdates": round.lost_updates,
+                "p50Ms": round.p50_ms,
+                "p99Ms": round.p99_ms,
             })
         });
-        let waits = rows(|r| {
+        let waits = rows(|round| {
             json!({
-                "mode": r.mode.name(), "replicas": r.replicas, "applied": r.applied, "declined": r.declined,
-                "fenced": r.fenced, "p50WaitMs": r.p50_wait_ms, "maxWaitMs": r.max_wait_ms,
+                "mode": round.mode.name(),
+                "replicas": round.replicas,
+                "applied": round.applied,
+                "declined": round.declined,
+                "fenced": round.fenced,
+                "p50WaitMs": round.p50_wait_ms,
+                "maxWaitMs": round.max_wait_ms,
             })
         });
+
         json!({
-            "backend": self.backend, "acts": { "race": race }, "waits": waits,
-            "passed": self.failures.is_empty(), "failures": self.failures,
-            "startedAtMs": self.started_at_ms, "seconds": self.seconds,
+            "backend": self.backend,
+            "acts": { "race": race },
+            "waits": waits,
+            "passed": self.failures.is_empty(),
+            "failures": self.failures,
+            "startedAtMs": self.started_at_ms,
+            "seconds": self.seconds,
         })
     }
 }

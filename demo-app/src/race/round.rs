@@ -1,4 +1,5 @@
-//! One round: concurrent deductions of 100 from a balance of 1000, and the verdict on them.
+//! One round of the race: concurrent deductions of 100 from a balance of 1000, and the checks on
+//! the result.
 
 use std::fmt;
 use std::time::Duration;
@@ -10,14 +11,13 @@ use crate::bank::mode::LockMode;
 use crate::error::CommandError;
 use crate::units::millis;
 
-/// The initial balance of an account.
 pub(super) const BALANCE: i64 = 1000;
-/// The amount of a deduction.
 pub(super) const AMOUNT: i64 = 100;
-/// The number of deductions that the balance covers.
+/// The number of deductions that the initial balance covers.
 const AFFORDABLE: usize = 10;
 
-/// The results of a round. `demo-app/README.md` describes the fields, as those of `race.json`.
+/// The results of a round. The fields correspond to those of `race.json`, which
+/// `demo-app/README.md` describes.
 #[derive(Debug)]
 pub(super) struct Round {
     pub(super) mode: LockMode,
@@ -33,12 +33,12 @@ pub(super) struct Round {
     pub(super) p99_ms: f64,
     pub(super) p50_wait_ms: f64,
     pub(super) max_wait_ms: f64,
-    /// The faults, one sentence each.
+    /// The checks that failed, as one sentence each.
     pub(super) faults: Vec<String>,
 }
 
 impl Round {
-    /// Opens the account `user`, and sends all deductions at the same instant, distributed over the replicas.
+    /// Opens the account of `user`, and sends all deductions at once, spread across the replicas.
     pub(super) async fn play(
         replicas: &[Replica],
         mode: LockMode,
@@ -46,12 +46,16 @@ impl Round {
         user: &str,
     ) -> Result<Self, CommandError> {
         replicas[0].open(user, BALANCE).await?;
-        // Opens each replica's connections, so that all deductions start under the same conditions.
+
+        // Warm up each replica's connections, so that all deductions start under the same
+        // conditions.
         for replica in replicas {
             replica.account(user).await?;
         }
-        let turns = replicas.iter().cycle().take(operations);
-        let deductions = join_all(turns.map(|replica| replica.deduct(user, AMOUNT))).await;
+
+        let targets = replicas.iter().cycle().take(operations);
+        let deductions = join_all(targets.map(|replica| replica.deduct(user, AMOUNT))).await;
+
         let account = replicas[0].account(user).await?;
         Ok(Self::of(mode, replicas.len(), account, deductions))
     }
@@ -62,28 +66,32 @@ impl Round {
         account: Account,
         deductions: Vec<(Outcome, Duration)>,
     ) -> Self {
-        let (outcomes, took): (Vec<_>, Vec<_>) = deductions.into_iter().unzip();
-        let waited = |outcome: &Outcome| match outcome {
+        let (outcomes, latencies): (Vec<_>, Vec<_>) = deductions.into_iter().unzip();
+        let wait_time = |outcome: &Outcome| match outcome {
             Outcome::Applied { waited, .. } => Some(*waited),
             _ => None,
         };
-        let waits: Vec<Duration> = outcomes.iter().filter_map(waited).collect();
-        let refused = |code: &str| {
+        let waits: Vec<Duration> = outcomes.iter().filter_map(wait_time).collect();
+        let count_refused = |code: &str| {
             let refusal = Outcome::Refused(code.to_owned());
-            outcomes.iter().filter(|o| **o == refusal).count()
+            outcomes
+                .iter()
+                .filter(|outcome| **outcome == refusal)
+                .count()
         };
+
         Self {
             mode,
             replicas,
             operations: outcomes.len(),
             applied: waits.len(),
-            declined: refused("insufficient"),
-            fenced: refused("stale"),
+            declined: count_refused("insufficient"),
+            fenced: count_refused("stale"),
             expected: account.expected,
             actual: account.balance,
             lost_updates: account.lost_updates,
-            p50_ms: percentile(&took, 50),
-            p99_ms: percentile(&took, 99),
+            p50_ms: percentile(&latencies, 50),
+            p99_ms: percentile(&latencies, 99),
             p50_wait_ms: percentile(&waits, 50),
             max_wait_ms: percentile(&waits, 100),
             faults: judge(mode, account, &outcomes),
@@ -91,11 +99,16 @@ impl Round {
     }
 }
 
-/// The line of progress.
+/// Formats the round as a line of progress output.
 impl fmt::Display for Round {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (mode, replicas, operations) = (self.mode.name(), self.replicas, self.operations);
-        let (expected, actual, lost) = (self.expected, self.actual, self.lost_updates);
+        let mode = self.mode.name();
+        let replicas = self.replicas;
+        let operations = self.operations;
+        let expected = self.expected;
+        let actual = self.actual;
+        let lost = self.lost_updates;
+
         write!(
             f,
             "{mode:<10} {replicas:>2} replicas, {operations:>2} deductions: expected {expected:>5}, is {actual:>4}, {lost:>2} lost"
@@ -103,14 +116,22 @@ impl fmt::Display for Round {
     }
 }
 
-/// The faults of a round: a lock mode must keep the money, and the unlocked mode must lose some.
+/// Checks a round and returns a message for each failed check. Under a lock no money may be lost,
+/// and without one some must be.
 fn judge(mode: LockMode, account: Account, outcomes: &[Outcome]) -> Vec<String> {
-    let (balance, expected, lost) = (account.balance, account.expected, account.lost_updates);
+    let balance = account.balance;
+    let expected = account.expected;
+    let lost = account.lost_updates;
+
     if mode == LockMode::None {
-        let fault = "no update was lost, so the race proves nothing; try a longer --think";
-        return Vec::from_iter((lost == 0).then(|| fault.to_owned()));
+        let failure = "no update was lost, so the race proves nothing; try a longer --think";
+        return Vec::from_iter((lost == 0).then(|| failure.to_owned()));
     }
-    let (mut applied, mut unknown, mut holds, mut refusals) = (0, 0, Vec::new(), Vec::new());
+
+    let mut applied = 0;
+    let mut unknown = 0;
+    let mut holds = Vec::new();
+    let mut refusals = Vec::new();
     for outcome in outcomes {
         match outcome {
             Outcome::Applied { held, .. } => {
@@ -121,37 +142,46 @@ fn judge(mode: LockMode, account: Account, outcomes: &[Outcome]) -> Vec<String> 
             Outcome::Unknown => unknown += 1,
         }
     }
+
+    // Count how often one replica started to rely on the lock before the previous one had stopped.
     holds.sort_unstable();
-    let overlaps = holds.windows(2).filter(|two| two[1].0 < two[0].1).count();
-    let (stored, possible) = (account.deductions, outcomes.len().min(AFFORDABLE));
-    let mut faults = Vec::new();
+    let overlaps = holds
+        .windows(2)
+        .filter(|pair| pair[1].0 < pair[0].1)
+        .count();
+    let stored = account.deductions;
+    let possible = outcomes.len().min(AFFORDABLE);
+
+    let mut failures = Vec::new();
     if lost > 0 || balance != expected {
-        faults.push(format!(
+        failures.push(format!(
             "{lost} updates were lost; the balance is {balance} and not {expected}"
         ));
     }
     if expected < 0 {
-        faults.push(format!("{} was paid out of {BALANCE}", BALANCE - expected));
+        failures.push(format!("{} was paid out of {BALANCE}", BALANCE - expected));
     }
     if overlaps > 0 {
-        faults.push(format!(
+        failures.push(format!(
             "{overlaps} times two replicas relied on the lock at once"
         ));
     }
     if stored != applied && unknown == 0 {
-        faults.push(format!(
+        failures.push(format!(
             "{applied} deductions were acknowledged, but the store has {stored}"
         ));
     }
     if applied + unknown < possible {
-        faults.push(format!(
+        failures.push(format!(
             "only {applied} of {possible} deductions were done; refused: {refusals:?}"
         ));
     }
-    faults
+
+    failures
 }
 
-/// The percentile of `samples` by the nearest rank, in milliseconds; zero if there are none.
+/// Returns the nearest-rank percentile of `samples` in milliseconds, or zero if there are no
+/// samples.
 fn percentile(samples: &[Duration], percent: usize) -> f64 {
     let mut sorted = samples.to_vec();
     sorted.sort_unstable();
@@ -172,6 +202,7 @@ mod tests {
         }
     }
 
+    /// Returns an applied deduction that held its lock between two instants, in microseconds.
     fn held(from: u64, until: u64) -> Outcome {
         let instant = |micros: u64| serde_json::from_value(micros.into()).unwrap();
         Outcome::Applied {
@@ -182,13 +213,14 @@ mod tests {
 
     #[test]
     fn each_fault_of_a_lock_mode_is_reported() {
-        let judged = |account, second: Outcome| {
+        let check = |account, second: Outcome| {
             judge(LockMode::Sidecar, account, &[second, held(10, 20)]).join("; ")
         };
-        assert_eq!(judged(account(800, 800, 2, 0), held(20, 30)), "");
-        assert_eq!(judged(account(800, 800, 2, 0), Outcome::Unknown), "");
+        assert_eq!(check(account(800, 800, 2, 0), held(20, 30)), "");
+        assert_eq!(check(account(800, 800, 2, 0), Outcome::Unknown), "");
+
         let stale = Outcome::Refused("stale".to_owned());
-        for (account, second, fault) in [
+        for (account, second, expected) in [
             (account(900, 800, 2, 1), held(20, 30), "1 updates were lost"),
             (account(900, 800, 2, 0), held(20, 30), "900 and not 800"),
             (account(-100, -100, 2, 0), held(20, 30), "1100 was paid out"),
@@ -196,16 +228,16 @@ mod tests {
             (account(900, 900, 1, 0), held(20, 30), "the store has 1"),
             (account(900, 900, 1, 0), stale, "only 1 of 2"),
         ] {
-            let faults = judged(account, second);
-            assert!(faults.contains(fault), "{fault}: {faults}");
+            let failures = check(account, second);
+            assert!(failures.contains(expected), "{expected}: {failures}");
         }
     }
 
     #[test]
     fn the_unlocked_mode_must_lose_something() {
-        let judged = |account| judge(LockMode::None, account, &[]).join("; ");
-        assert_eq!(judged(account(900, 800, 2, 1)), "");
-        assert!(judged(account(800, 800, 2, 0)).contains("proves nothing"));
+        let check = |account| judge(LockMode::None, account, &[]).join("; ");
+        assert_eq!(check(account(900, 800, 2, 1)), "");
+        assert!(check(account(800, 800, 2, 0)).contains("proves nothing"));
     }
 
     #[test]

@@ -1,4 +1,5 @@
-//! `--serve`: the live page after the race, with traffic on an account without a lock and on one with a lock.
+//! `--serve`: serves the live page after the race, and generates traffic on two accounts, one with
+//! a lock and one without.
 
 use std::net::{SocketAddr, TcpListener};
 use std::time::Duration;
@@ -13,12 +14,13 @@ use crate::error::CommandError;
 
 /// The initial balance of the two accounts.
 const BALANCE: i64 = 20_000;
-/// Long enough for the page to show a lock while it is held.
+/// The minimum think time. It is long enough for the page to show a lock while it is held.
 const THINK: Duration = Duration::from_millis(200);
 /// The pause between two rounds of deductions.
 const PAUSE: Duration = Duration::from_millis(250);
 
-/// Binds the page's address briefly, so that a port in use is reported before the race, and port 0 is resolved.
+/// Binds the page's address briefly, to resolve port 0 and to report a port conflict before the
+/// race starts.
 pub(super) fn check(address: SocketAddr) -> Result<SocketAddr, CommandError> {
     let bound = TcpListener::bind(address).and_then(|probe| probe.local_addr());
     bound.map_err(|error| {
@@ -28,23 +30,35 @@ pub(super) fn check(address: SocketAddr) -> Result<SocketAddr, CommandError> {
     })
 }
 
-/// Runs three replicas for each account until `stop`. The first one serves the page.
+/// Runs three replicas for each account until `stop` is cancelled. The first replica without a lock
+/// serves the page.
 pub(super) async fn run(
-    stage: &Stage<'_>,
-    page: SocketAddr,
+    env: &Stage<'_>,
+    page_address: SocketAddr,
     stop: &CancellationToken,
 ) -> Result<(), CommandError> {
-    let think = stage.options.think.max(THINK);
-    let unlocked = Banks::start(stage, LockMode::None, think, &[Some(page), None, None]).await?;
-    let locked = Banks::start(stage, LockMode::Sidecar, think, &[None; 3]).await?;
-    stage.say(&format!("the live page is at http://{page}/ until Ctrl-C"));
+    let think = env.options.think.max(THINK);
+    let unlocked = Banks::start(
+        env,
+        LockMode::None,
+        think,
+        &[Some(page_address), None, None],
+    )
+    .await?;
+    let locked = Banks::start(env, LockMode::Sidecar, think, &[None; 3]).await?;
+    env.say(&format!(
+        "the live page is at http://{page_address}/ until Ctrl-C"
+    ));
+
     let traffic = try_join(spend(&unlocked, "unlocked"), spend(&locked, "locked"));
-    let outcome = stop.run_until_cancelled(traffic).await;
+    let result = stop.run_until_cancelled(traffic).await;
+
     tokio::join!(unlocked.supervisor.stop(), locked.supervisor.stop());
-    outcome.transpose().map(drop)
+    result.transpose().map(drop)
 }
 
-/// Withdraws from an account on all replicas concurrently, and opens it again whenever it is nearly empty.
+/// Deducts from an account on all replicas concurrently, and resets the account whenever it is
+/// nearly empty.
 async fn spend(banks: &Banks, user: &str) -> Result<(), CommandError> {
     let replicas = &banks.replicas;
     loop {

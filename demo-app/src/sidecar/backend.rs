@@ -1,4 +1,5 @@
-//! Rewrites `--backend` or `REDIS_URL` as the `spec.backend` of a policy. It checks nothing, because the sidecar does.
+//! Translates `--backend` or `REDIS_URL` into the `spec.backend` of a policy. Validation is left to
+//! the sidecar.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -8,18 +9,21 @@ use serde_json::{Value, json};
 
 use crate::error::CommandError;
 
+/// The accepted formats of `--backend`, for the error message.
 const SPELLINGS: &str = "memory, redis://HOST:PORT[/DB], redlock:HOST:PORT,HOST:PORT,HOST:PORT, sentinel:PRIMARY@HOST:PORT[,…], cluster:HOST:PORT[,…], etcd://HOST:PORT[,…], postgres://USER@HOST/DATABASE[?mode=Row] or zookeeper://HOST:PORT[,…]";
 
-/// A backend, as in a policy. Its `Debug` text does not contain the secrets.
+/// The backend section of a policy, and its credentials. The `Debug` output omits the credentials.
 #[derive(Default)]
 pub struct Backend {
-    /// The option that it was made of, for messages.
+    /// The option that this backend was parsed from, for error messages.
     pub option: &'static str,
-    /// The field in the policy: `memory`, `redis`, `redlock`, `postgres`, `etcd`, `zookeeper`.
+    /// The field name under `spec.backend`: `memory`, `redis`, `redlock`, `postgres`, `etcd` or
+    /// `zookeeper`.
     pub kind: &'static str,
-    /// The value of that field.
+    /// The value of the field that `kind` names.
     pub spec: Value,
-    /// The files `username` and `password` of its Secret, if the text has credentials.
+    /// The contents of the Secret's `username` and `password` files, if the URL contains
+    /// credentials.
     pub secrets: BTreeMap<&'static str, Vec<u8>>,
 }
 
@@ -30,10 +34,12 @@ impl fmt::Debug for Backend {
 }
 
 impl Backend {
-    /// Rewrites `--backend`. The error does not repeat the text, which may contain a password.
+    /// Parses the value of `--backend`. The error does not repeat the value, which may contain a
+    /// password.
     pub fn parse(text: &str) -> Result<Self, CommandError> {
         let unknown = || CommandError::Usage(format!("--backend: write {SPELLINGS}"));
         let (scheme, rest) = text.split_once(':').unwrap_or((text, ""));
+
         let mut backend = Self::default();
         let (kind, spec) = match (scheme, rest.strip_prefix("//")) {
             _ if text == "memory" => ("memory", json!({})),
@@ -50,10 +56,12 @@ impl Backend {
             ("zookeeper", Some(rest)) => ("zookeeper", backend.zookeeper(rest)),
             _ => return Err(unknown()),
         };
+
         Ok(backend.finish("--backend", kind, spec))
     }
 
-    /// Rewrites `REDIS_URL`: one Redis, or the nodes of a Redlock, separated by commas.
+    /// Parses the value of `REDIS_URL`: either one Redis server, or a comma-separated list of
+    /// Redlock nodes.
     pub fn of_redis(text: &str) -> Self {
         let mut backend = Self::default();
         let (kind, spec) = if text.contains(',') {
@@ -64,8 +72,12 @@ impl Backend {
         backend.finish("REDIS_URL", kind, spec)
     }
 
+    /// Fills in the remaining fields, and adds a Secret reference if parsing found credentials.
     fn finish(mut self, option: &'static str, kind: &'static str, spec: Value) -> Self {
-        (self.option, self.kind, self.spec) = (option, kind, spec);
+        self.option = option;
+        self.kind = kind;
+        self.spec = spec;
+
         if !self.secrets.is_empty() {
             self.spec["credentialsSecretRef"] = json!({ "name": "login" });
         }
@@ -108,22 +120,24 @@ impl Backend {
         }
     }
 
-    /// Moves `USER:PASSWORD@` from the start of an address to the secrets. A user without a password stays.
+    /// Strips `USER:PASSWORD@` from the start of an address and stores it in `secrets`. A user name
+    /// without a password stays in the address.
     fn take_login<'a>(&mut self, address: &'a str) -> &'a str {
         let (login, rest) = address.rsplit_once('@').unwrap_or_default();
         let Some((user, password)) = login.split_once(':') else {
             return address;
         };
-        let plain = |text| percent_decode_str(text).collect();
-        self.secrets.insert("password", plain(password));
+
+        let decode = |text| percent_decode_str(text).collect();
+        self.secrets.insert("password", decode(password));
         if !user.is_empty() {
-            self.secrets.insert("username", plain(user));
+            self.secrets.insert("username", decode(user));
         }
         rest
     }
 }
 
-/// Splits `HOST[:PORT],…`, and adds missing ports.
+/// Splits a `HOST[:PORT],…` list, and adds the default port where it is missing.
 fn servers(list: &str, default_port: u16) -> Vec<String> {
     list.split(',')
         .map(|server| with_port(server, default_port))
@@ -131,6 +145,7 @@ fn servers(list: &str, default_port: u16) -> Vec<String> {
 }
 
 fn with_port(server: &str, default_port: u16) -> String {
+    // A trailing `]` means an IPv6 address without a port.
     if server.contains(':') && !server.ends_with(']') {
         server.to_owned()
     } else {
@@ -157,12 +172,15 @@ mod tests {
             "etcd://a:1,b/": {"etcd": {"endpoints": ["http://a:1", "http://b:2379"]}},
             "zookeeper://a/x": {"zookeeper": {"servers": ["a:2181"], "chroot": "/x"}},
         });
+
         for (text, expected) in expected.as_object().unwrap() {
             assert_eq!(&policy(Backend::parse(text).unwrap()), expected, "{text}");
         }
+
         assert_eq!(policy(Backend::of_redis("a:1,rediss://b:2,c")), redlock);
-        let one = json!({"redis": {"url": "redis://h:6379"}});
-        assert_eq!(policy(Backend::of_redis("h")), one);
+        let single_server = json!({"redis": {"url": "redis://h:6379"}});
+        assert_eq!(policy(Backend::of_redis("h")), single_server);
+
         for unknown in ["", "mysql://h", "redis:h:1", "sentinel:a,b", "memory:1"] {
             assert!(Backend::parse(unknown).is_err(), "{unknown}");
         }

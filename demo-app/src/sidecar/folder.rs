@@ -1,4 +1,4 @@
-//! A folder for the input of a sidecar: its policies and credentials.
+//! A temporary directory for a sidecar's policies and credentials, or for the race's SQLite file.
 
 use std::fs::File;
 use std::io;
@@ -7,13 +7,16 @@ use std::time::Duration;
 
 use tempfile::TempDir;
 
-/// Old folders with this prefix are deleted, so it must not match a name that a user would choose.
+/// Abandoned directories with this prefix are deleted, so it must not match a name that a user
+/// would choose.
 const PREFIX: &str = "pawl-demo-sidecar-input-";
-/// A newer folder may not be locked yet.
+/// A directory is never deleted before it reaches this age, because its creator may not have locked
+/// it yet.
 const YOUNG: Duration = Duration::from_mins(1);
 
-/// A temporary folder. It is locked while its process runs, so that later processes can remove the folders of killed
-/// ones. Process ids would not be sufficient, because containers that share a folder have separate ones.
+/// A temporary directory that is locked for as long as its process runs, so that a later process
+/// can tell which directories were left behind by killed ones. Process ids would not work for this,
+/// because containers that share a directory have separate PID namespaces.
 #[derive(Debug)]
 pub struct Folder {
     dir: TempDir,
@@ -21,31 +24,33 @@ pub struct Folder {
 }
 
 impl Folder {
-    /// Creates a folder, and removes those of killed processes.
+    /// Creates a directory, after removing any that killed processes left behind.
     pub fn new() -> io::Result<Self> {
         for entry in std::fs::read_dir(std::env::temp_dir())?.flatten() {
             let is_ours = entry.file_name().to_string_lossy().starts_with(PREFIX);
             if is_ours && is_abandoned(&entry.path()) {
-                // Another process may remove it too, or it belongs to another user.
+                // Ignore errors: another process may be removing the directory too, or it may
+                // belong to another user.
                 let _ = std::fs::remove_dir_all(entry.path());
             }
         }
+
         let dir = TempDir::with_prefix(PREFIX)?;
         let lock = File::open(dir.path())?;
         lock.lock()?;
         Ok(Self { dir, _lock: lock })
     }
 
-    /// Its path.
+    /// Returns the directory's path, which is valid until `self` is dropped.
     pub fn path(&self) -> &Path {
         self.dir.path()
     }
 }
 
-fn is_abandoned(folder: &Path) -> bool {
-    let age = || folder.metadata().ok()?.modified().ok()?.elapsed().ok();
-    age().is_some_and(|age| age > YOUNG)
-        && File::open(folder).is_ok_and(|folder| folder.try_lock().is_ok())
+/// Returns whether a directory is old enough to delete and no process holds its lock.
+fn is_abandoned(dir: &Path) -> bool {
+    let age = || dir.metadata().ok()?.modified().ok()?.elapsed().ok();
+    age().is_some_and(|age| age > YOUNG) && File::open(dir).is_ok_and(|dir| dir.try_lock().is_ok())
 }
 
 #[cfg(test)]
@@ -54,14 +59,17 @@ mod tests {
 
     #[test]
     fn only_the_folder_of_an_ended_process_is_abandoned() {
-        let (used, left) = (Folder::new().unwrap(), TempDir::new().unwrap());
-        for folder in [used.path(), left.path()] {
-            assert!(!is_abandoned(folder), "it is young");
+        let in_use = Folder::new().unwrap();
+        let unlocked = TempDir::new().unwrap();
+
+        for dir in [in_use.path(), unlocked.path()] {
+            assert!(!is_abandoned(dir), "a new directory is never abandoned");
             let old = std::fs::FileTimes::new().set_modified(std::time::UNIX_EPOCH);
-            File::open(folder).unwrap().set_times(old).unwrap();
+            File::open(dir).unwrap().set_times(old).unwrap();
         }
-        assert!(!is_abandoned(used.path()));
-        assert!(is_abandoned(left.path()));
+
+        assert!(!is_abandoned(in_use.path()));
+        assert!(is_abandoned(unlocked.path()));
     }
 
     #[test]
@@ -70,7 +78,7 @@ mod tests {
         let old = std::fs::FileTimes::new().set_modified(std::time::UNIX_EPOCH);
         File::open(chart.path()).unwrap().set_times(old).unwrap();
 
-        let _folder = Folder::new().unwrap();
+        let _scratch_dir = Folder::new().unwrap();
 
         assert!(chart.path().exists());
     }

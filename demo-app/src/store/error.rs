@@ -1,24 +1,27 @@
-//! Errors of a store.
+//! The errors that the store returns.
 
-/// The reason why the store could not be read or written. Nothing was written, except possibly with
-/// [`StoreError::Unconfirmed`].
+/// The reason why the store could not be read or written. Nothing was written, except possibly in
+/// the case of [`StoreError::Unconfirmed`].
 #[derive(Debug, thiserror::Error)]
 pub enum StoreError {
-    /// The address is not that of a store. The message does not repeat it, because it may contain a password.
+    /// The store's URL is invalid. The message does not repeat the URL, because it may contain a
+    /// password.
     #[error(
         "this is not a store; write a file's path, sqlite:PATH or postgres://USER@HOST/DATABASE"
     )]
     Url,
-    /// The server is not running, refused the connection, or closed it. The text does not contain the password.
+    /// The server is not running, refused the connection, or closed it. The message does not
+    /// contain the password.
     #[error("the store cannot be reached: {0}")]
     Unreachable(String),
-    /// The connection was lost during the commit, so it is unknown whether the transaction was committed.
+    /// The connection was lost during the commit, so it is unknown whether the transaction was
+    /// committed.
     #[error("the store did not confirm the write: {0}")]
     Unconfirmed(String),
-    /// Another transaction blocked the statement for too long.
+    /// The statement waited too long for a connection or for another transaction.
     #[error("the store was busy for too long")]
     Busy,
-    /// A sum would exceed the range of amounts.
+    /// The balance or the sum of deductions would overflow.
     #[error("the amount would overflow the account")]
     Overflow,
     /// The certificates in the CA file are invalid.
@@ -29,16 +32,16 @@ pub enum StoreError {
     Stale {
         /// The token that the write carried.
         token: i64,
-        /// The highest token that was seen.
+        /// The highest token that the fence has seen.
         highest: i64,
     },
-    /// Another request wrote, or reset the account, between the read and the write.
+    /// Another request changed the row or reset the account between the read and the write.
     #[error("another request changed it after it was read; nothing was written")]
     Changed,
     /// A row does not have the expected columns.
     #[error("a table has other columns than the bank's: {0}")]
     Columns(#[from] serde_json::Error),
-    /// The database refused a statement.
+    /// The database rejected a statement.
     #[error("{0}")]
     Failed(String),
 }

@@ -1,6 +1,7 @@
-//! The interface of a database driver, and a small pool of its connections, each lent to one caller at a time.
+//! The interface that database drivers implement, and a small connection pool on top of it.
 //!
-//! Values and rows are JSON, so that serde maps the rows of both drivers to types.
+//! Parameters and rows are passed as JSON, so that serde can map the rows of both drivers to Rust
+//! types.
 
 use std::sync::Arc;
 
@@ -12,42 +13,52 @@ use tokio::sync::{Semaphore, SemaphorePermit};
 
 use super::{BUSY_LIMIT, StoreError};
 
-/// The differences between the databases.
+/// The ways in which SQLite and Postgres need different handling.
 pub(super) struct Dialect {
-    /// The statement that starts a transaction that writes.
+    /// The statement that starts a write transaction.
     pub(super) begin: &'static str,
-    /// The end of a `SELECT` that locks its rows.
+    /// The clause that makes a `SELECT` lock its rows.
     pub(super) lock: &'static str,
-    /// The number of connections that write.
+    /// The size of the connection pool for writes.
     pub(super) writers: usize,
 }
 
+/// Creates connections to one database.
 #[async_trait]
 pub(super) trait Database: Send + Sync {
     fn dialect(&self) -> Dialect;
-    /// The batches that run `tables` while no other replica does.
-    fn setup(&self, tables: &str) -> Vec<String>;
+
+    /// Returns the SQL batches that run the statements in `create_tables` while excluding other
+    /// replicas.
+    fn setup(&self, create_tables: &str) -> Vec<String>;
+
     async fn connect(&self) -> Result<Box<dyn Connection>, StoreError>;
 }
 
-/// An open connection. Dropping it closes it, and the database rolls back.
+/// An open connection. Dropping it closes the connection, and the database rolls back any open
+/// transaction.
 #[async_trait]
 pub(super) trait Connection: Send + Sync {
-    /// Runs statements without values and results.
+    /// Runs statements that take no parameters, and discards their results.
     async fn batch(&self, sql: &str) -> Result<(), StoreError>;
-    /// Runs one statement with texts, integers or nulls for `$1`, `$2`, …, and returns an object for each row.
+
+    /// Runs one statement, and returns a JSON object for each row. `values` holds the strings,
+    /// integers or nulls for `$1`, `$2`, and so on.
     async fn query(&self, sql: &str, values: Vec<Value>) -> Result<Vec<Value>, StoreError>;
+
     fn is_closed(&self) -> bool;
 }
 
+/// A bounded pool that opens connections on demand and lends each to one caller at a time.
 pub(super) struct Pool {
     database: Arc<dyn Database>,
     idle: Mutex<Vec<Box<dyn Connection>>>,
     permits: Semaphore,
 }
 
-/// A borrowed connection. Only [`Lent::give_back`] returns it to the pool, so that no transaction continues in another
-/// request after an error or a cancellation.
+/// A connection that is borrowed from the pool. Dropping it closes the connection, so that a
+/// transaction cannot leak into another request after an error or a cancellation. Call
+/// [`PooledConnection::return_to_pool`] to have it reused.
 pub(super) struct Lent<'a> {
     connection: Box<dyn Connection>,
     pool: &'a Pool,
@@ -63,11 +74,12 @@ impl Pool {
         }
     }
 
-    /// Waits for a connection, first come, first served.
+    /// Waits for a connection. Callers are served in FIFO order.
     pub(super) async fn take(&self) -> Result<Lent<'_>, StoreError> {
         let Ok(Ok(permit)) = tokio::time::timeout(BUSY_LIMIT, self.permits.acquire()).await else {
             return Err(StoreError::Busy);
         };
+
         let idle = std::iter::from_fn(|| self.idle.lock().pop()).find(|idle| !idle.is_closed());
         Ok(Lent {
             connection: match idle {
@@ -101,7 +113,8 @@ impl Lent<'_> {
         self.connection.batch(sql).await
     }
 
-    /// Runs a statement. `values` is an array.
+    /// Runs one statement and deserializes its rows. `values` is an array of the statement's
+    /// parameters.
     pub(super) async fn query<T: DeserializeOwned>(
         &self,
         sql: &str,

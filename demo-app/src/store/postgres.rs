@@ -1,4 +1,4 @@
-//! The driver for Postgres, which replicas on any number of machines share.
+//! The driver for Postgres, which replicas on any number of machines can share.
 
 use std::time::Duration;
 
@@ -15,12 +15,12 @@ use crate::http::root_cause;
 
 mod tls;
 
-/// Timeout of a connection attempt.
 const CONNECT_LIMIT: Duration = Duration::from_secs(5);
-/// The number of an advisory lock that only this program uses.
+/// The id of the advisory lock that serializes schema creation. Only this program uses it.
 const SETUP_LOCK: i64 = 8_029_741_205;
 
-/// The settings for connections. It has no `Debug` text, because they contain the password.
+/// Connects to a Postgres server. It does not implement `Debug`, because the settings contain the
+/// password.
 pub(super) struct Server {
     config: Config,
     tls: MakeRustlsConnect,
@@ -29,7 +29,7 @@ pub(super) struct Server {
 
 struct Session {
     client: Client,
-    /// The task that transfers the bytes. It ends with the session.
+    /// The task that performs the connection's I/O. It is aborted when the connection is dropped.
     _task: JoinSet<()>,
 }
 
@@ -41,6 +41,7 @@ impl Server {
         if let (None, Ok(password)) = (config.get_password(), std::env::var("PGPASSWORD")) {
             config.password(password);
         }
+
         Ok(Self {
             config,
             tls: tls::connector(options.ca_file.as_deref())?,
@@ -59,30 +60,38 @@ impl Database for Server {
         }
     }
 
-    /// `IF NOT EXISTS` does not prevent conflicts between concurrent sessions, so they take a lock. They take it in an
-    /// earlier transaction, because a transaction may not see the schema that another one created while it waited.
-    fn setup(&self, tables: &str) -> Vec<String> {
+    /// `IF NOT EXISTS` does not prevent conflicts between concurrent sessions, so the setup takes
+    /// an advisory lock. The lock is taken in a separate, earlier transaction, because a
+    /// transaction may not see a schema that was created while it was waiting.
+    fn setup(&self, create_tables: &str) -> Vec<String> {
         vec![
             format!("SELECT pg_advisory_lock({SETUP_LOCK})"),
-            format!("CREATE SCHEMA IF NOT EXISTS {}; {tables}", self.schema),
+            format!(
+                "CREATE SCHEMA IF NOT EXISTS {}; {create_tables}",
+                self.schema
+            ),
             format!("SELECT pg_advisory_unlock({SETUP_LOCK})"),
         ]
     }
 
     async fn connect(&self) -> Result<Box<dyn Connection>, StoreError> {
         let (client, connection) = self.config.connect(self.tls.clone()).await?;
+
         let mut task = JoinSet::new();
         task.spawn(async move {
             if let Err(error) = connection.await.map_err(StoreError::from) {
-                tracing::warn!(%error, "a connection to the store ended");
+                tracing::warn!(%error, "a connection to the store was lost");
             }
         });
-        let (schema, limit) = (&self.schema, BUSY_LIMIT.as_millis());
+
+        let schema = &self.schema;
+        let timeout_ms = BUSY_LIMIT.as_millis();
         let settings = format!(
-            "SET search_path = {schema}; SET lock_timeout = {limit}; SET statement_timeout = {}",
-            limit * 2
+            "SET search_path = {schema}; SET lock_timeout = {timeout_ms}; SET statement_timeout = {}",
+            timeout_ms * 2
         );
         client.batch_execute(&settings).await?;
+
         Ok(Box::new(Session {
             client,
             _task: task,
@@ -98,9 +107,10 @@ impl Connection for Session {
 
     async fn query(&self, sql: &str, values: Vec<Value>) -> Result<Vec<Value>, StoreError> {
         let statement = self.client.prepare(sql).await?;
-        let typed: Vec<_> = statement.params().iter().zip(&values).map(typed).collect();
-        let typed: Vec<_> = typed.iter().map(|value| &**value as _).collect();
-        let rows = self.client.query(&statement, &typed).await?;
+        let boxed: Vec<_> = statement.params().iter().zip(&values).map(typed).collect();
+        let params: Vec<_> = boxed.iter().map(|value| &**value as _).collect();
+
+        let rows = self.client.query(&statement, &params).await?;
         Ok(rows.iter().map(object).collect::<Result<_, _>>()?)
     }
 
@@ -109,7 +119,8 @@ impl Connection for Session {
     }
 }
 
-/// A value with the type that the server expects, because even a null has a type.
+/// Converts a JSON value to the parameter type that the server expects. In Postgres, even a null
+/// has a type.
 fn typed<'a>((expected, value): (&Type, &'a Value)) -> Box<dyn ToSql + Send + Sync + 'a> {
     match *expected {
         Type::INT8 => Box::new(value.as_i64()),
@@ -117,6 +128,7 @@ fn typed<'a>((expected, value): (&Type, &'a Value)) -> Box<dyn ToSql + Send + Sy
     }
 }
 
+/// Converts a row to a JSON object with one field per column.
 fn object(row: &Row) -> Result<Value, tokio_postgres::Error> {
     let field = |column: &Column| {
         let name = column.name();
@@ -132,18 +144,21 @@ fn object(row: &Row) -> Result<Value, tokio_postgres::Error> {
 
 impl From<tokio_postgres::Error> for StoreError {
     fn from(error: tokio_postgres::Error) -> Self {
-        let Some(refusal) = error.as_db_error() else {
+        let Some(db_error) = error.as_db_error() else {
             return Self::Unreachable(root_cause(&error));
         };
+
         // https://www.postgresql.org/docs/current/errcodes-appendix.html
-        match refusal.code().code() {
+        match db_error.code().code() {
             // lock_not_available, query_canceled, deadlock_detected, serialization_failure
             "55P03" | "57014" | "40P01" | "40001" => Self::Busy,
-            // connection exceptions, too many connections, shutting down, bad credentials or database
+            // Error classes: connection exception, insufficient resources (such as too many
+            // connections), operator intervention (such as a shutdown), invalid credentials,
+            // unknown database.
             code if ["08", "53", "57", "28", "3D"].contains(&&code[..2]) => {
-                Self::Unreachable(refusal.message().to_owned())
+                Self::Unreachable(db_error.message().to_owned())
             }
-            code => Self::Failed(format!("Postgres: {} ({code})", refusal.message())),
+            code => Self::Failed(format!("Postgres: {} ({code})", db_error.message())),
         }
     }
 }

@@ -1,10 +1,11 @@
-//! The rows of the store. The fields of each type are named as its columns.
+//! The row types of the store. Their fields are named after the table columns.
 //!
 //! # How lost updates are counted
-//! Each account has two counters. The database increments `applied` on every write. `reflected` is part of the balance:
-//! a writer stores the value that it *read* plus one. A write that overwrites another one's balance also overwrites its
-//! `reflected`. So `applied - reflected` is exactly the number of acknowledged deductions that are missing from the
-//! balance.
+//! Each account has two counters. The database increments `applied` on every write. `reflected` is
+//! written in the same way as the balance: a writer stores the value that it *read*, plus one. A
+//! write that overwrites another writer's balance therefore also overwrites its increment of
+//! `reflected`. So `applied - reflected` is exactly the number of acknowledged deductions that are
+//! missing from the balance.
 
 use std::fmt;
 
@@ -20,7 +21,7 @@ pub const BALANCE: i64 = 1000;
 /// The default amount of a deduction and of an order.
 pub const AMOUNT: i64 = 100;
 
-/// The name of a row. Its text is the key of its lock.
+/// Identifies a row. Its `Display` output is the key of the row's lock.
 #[derive(Debug, Clone)]
 pub enum Row {
     /// The account of this user.
@@ -30,7 +31,7 @@ pub enum Row {
 }
 
 impl Row {
-    /// Its table, the table's key column, and its key.
+    /// Returns the row's table, the name of the key column, and the key's value.
     pub(super) fn place(&self) -> (&'static str, &'static str, &str) {
         match self {
             Self::Account(user_id) => ("accounts", "user_id", user_id),
@@ -48,17 +49,19 @@ impl fmt::Display for Row {
     }
 }
 
-/// A fencing token. Callers' tokens have a different source than the bank's, so the two are never compared.
+/// A fencing token. Callers and the bank get their tokens from different sources, so the two kinds
+/// are never compared with each other.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Token {
-    /// The bank's own: that of its lock, or one from [`super::Store::draw`].
+    /// A token that the bank obtained itself, from its lock or from
+    /// [`super::BankStore::issue_token`].
     Own(i64),
-    /// The caller's `X-Fence-Token`.
+    /// A token that the caller sent in `X-Fence-Token`.
     Caller(i64),
 }
 
 impl Token {
-    /// The column with the highest token of its source, and its number.
+    /// Returns the column that stores the highest token of this kind, and the token's value.
     pub(super) fn place(self) -> (&'static str, i64) {
         match self {
             Self::Own(token) => ("last_token", token),
@@ -67,7 +70,7 @@ impl Token {
     }
 }
 
-/// An account as it was read.
+/// A row of the `accounts` table.
 #[derive(Debug, Clone, Default, Deserialize)]
 pub struct Account {
     /// The owner's id.
@@ -82,16 +85,18 @@ pub struct Account {
     pub applied: i64,
     /// The number of deductions that the balance reflects.
     pub reflected: i64,
-    /// Incremented by every write; never decreases.
+    /// Incremented by every write. It never decreases.
     pub version: i64,
-    /// Incremented whenever the account is opened. A write that read an earlier value is refused.
+    /// Incremented whenever the account is reset. A write that is based on an earlier epoch is
+    /// refused.
     pub epoch: i64,
-    /// The highest of the bank's own fencing tokens.
+    /// The highest fencing token that the bank itself has presented.
     pub last_token: i64,
 }
 
 impl Account {
-    /// The values that are shown for an account that was not opened yet.
+    /// Returns the default values, which the API reports for an account that has not been opened
+    /// yet.
     pub fn new(user_id: &str) -> Self {
         Self {
             user_id: user_id.to_owned(),
@@ -101,39 +106,42 @@ impl Account {
         }
     }
 
-    /// The expected balance: the initial balance minus all acknowledged deductions.
+    /// Returns the expected balance, which is the initial balance minus all acknowledged
+    /// deductions.
     pub fn expected(&self) -> i64 {
         self.initial.saturating_sub(self.deducted)
     }
 
-    /// Acknowledged deductions since the account was last opened that are missing from the balance.
+    /// Returns how many of the deductions that were acknowledged since the last reset are missing
+    /// from the balance.
     pub fn lost_updates(&self) -> i64 {
         self.applied - self.reflected
     }
 }
 
-/// An order as it was read.
+/// A row of the `orders` table.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(rename_all(serialize = "camelCase"))]
 pub struct Order {
-    /// Its id.
+    /// The order's id, which is either chosen by the caller or generated.
     pub id: String,
     /// The owner's id.
     pub user_id: String,
-    /// Its price, in units.
+    /// The price, in units.
     pub amount: i64,
     /// `pending`, `processing`, `completed`, `paid`, `shipped` or `cancelled`.
     pub status: String,
-    /// A writer stores the version that it read plus one, so a lost write shows as a version that is too low.
+    /// A writer stores the version that it read plus one, so a lost write shows up as a version
+    /// that is too low.
     pub version: i64,
-    /// The highest of the bank's own fencing tokens.
+    /// The highest fencing token that the bank itself has presented.
     pub last_token: i64,
-    /// The highest `X-Fence-Token`.
+    /// The highest token that a caller has sent in `X-Fence-Token`.
     pub caller_token: i64,
 }
 
 impl Order {
-    /// A new order with the default values.
+    /// Returns a pending order with the default owner and price.
     pub fn new(id: &str) -> Self {
         Self {
             id: id.to_owned(),
@@ -147,29 +155,31 @@ impl Order {
     }
 }
 
-/// The rows that a request has read. A row that it did not name, or that does not exist, is `None`.
+/// The rows that a request has read.
 #[derive(Debug, Default)]
 pub struct Snapshot {
-    /// The account.
+    /// `None` if no account was requested, or if it does not exist.
     pub account: Option<Account>,
-    /// The order.
+    /// `None` if no order was requested, or if it does not exist.
     pub order: Option<Order>,
 }
 
 impl Snapshot {
-    /// `lock` is the end of each `SELECT`.
+    /// Reads `rows`. `lock_clause` is appended to each `SELECT`, and may be empty.
     pub(super) async fn read(
-        from: &Lent<'_>,
+        connection: &Lent<'_>,
         rows: &[Row],
-        lock: &str,
+        lock_clause: &str,
     ) -> Result<Self, StoreError> {
         let mut snapshot = Self::default();
         for row in rows {
             let (table, key, id) = row.place();
-            let sql = format!("SELECT * FROM {table} WHERE {key} = $1 {lock}");
+            let sql = format!("SELECT * FROM {table} WHERE {key} = $1 {lock_clause}");
             match row {
-                Row::Account(_) => snapshot.account = from.query(&sql, json!([id])).await?.pop(),
-                Row::Order(_) => snapshot.order = from.query(&sql, json!([id])).await?.pop(),
+                Row::Account(_) => {
+                    snapshot.account = connection.query(&sql, json!([id])).await?.pop();
+                }
+                Row::Order(_) => snapshot.order = connection.query(&sql, json!([id])).await?.pop(),
             }
         }
         Ok(snapshot)
@@ -180,10 +190,11 @@ impl Snapshot {
 #[derive(Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all(serialize = "camelCase"))]
 pub struct Totals {
-    /// Balances.
+    /// The sum of the actual balances, in units.
     pub balance: f64,
-    /// The expected balances.
+    /// The sum of the expected balances, in units.
     pub expected: f64,
-    /// All acknowledged deductions that are missing from balances, including those from before resets.
+    /// The number of acknowledged deductions that are missing from the balances, including those
+    /// from before a reset.
     pub lost_updates: f64,
 }

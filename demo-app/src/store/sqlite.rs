@@ -1,4 +1,5 @@
-//! The driver for a SQLite file that several replicas on one machine share. Statements run on tokio's blocking threads.
+//! The driver for a SQLite file that several replicas on one machine share. Statements run on
+//! tokio's blocking threads.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -6,14 +7,14 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use parking_lot::Mutex;
-use rusqlite::types::{Value as Sql, ValueRef};
+use rusqlite::types::{Value as SqlValue, ValueRef};
 use rusqlite::{ErrorCode, params_from_iter};
 use serde_json::Value;
 
 use super::pool::{Connection, Database, Dialect};
 use super::{BUSY_LIMIT, StoreError};
 
-/// The path of a database.
+/// Connects to the SQLite database at this path.
 pub(super) struct File(pub(super) PathBuf);
 
 struct Handle(Arc<Mutex<rusqlite::Connection>>);
@@ -22,16 +23,17 @@ struct Handle(Arc<Mutex<rusqlite::Connection>>);
 impl Database for File {
     fn dialect(&self) -> Dialect {
         Dialect {
-            // SQLite has one lock for the whole file, not one for each row.
+            // SQLite has a single lock for the whole file instead of row locks.
             begin: "BEGIN IMMEDIATE",
             lock: "",
-            // So the writers of one replica queue in order, instead of polling that lock.
+            // With one connection, the writers of a replica queue in order instead of polling for
+            // the file lock.
             writers: 1,
         }
     }
 
-    fn setup(&self, tables: &str) -> Vec<String> {
-        vec![format!("BEGIN IMMEDIATE; {tables}; COMMIT")]
+    fn setup(&self, create_tables: &str) -> Vec<String> {
+        vec![format!("BEGIN IMMEDIATE; {create_tables}; COMMIT")]
     }
 
     async fn connect(&self) -> Result<Box<dyn Connection>, StoreError> {
@@ -39,17 +41,21 @@ impl Database for File {
         let connection = blocking(move || {
             let connection = rusqlite::Connection::open(path)?;
             connection.busy_handler(Some(wait_for_the_file))?;
-            // A power failure may lose the last commits, but a crash of the process does not, which suffices for a demo.
+
+            // With these settings, a power failure may lose the latest commits, but a process crash
+            // does not. That is good enough for a demo.
             let settings = "PRAGMA journal_mode = WAL; PRAGMA synchronous = NORMAL";
-            // The switch to WAL needs exclusive access to the file, and SQLite does not call the busy handler for it.
+            // Switching to WAL needs exclusive access to the file, and SQLite does not call the
+            // busy handler for it, so retry here.
             let mut tries = 0;
             loop {
                 match connection.execute_batch(settings).map_err(StoreError::from) {
                     Err(StoreError::Busy) if wait_for_the_file(tries) => tries += 1,
-                    outcome => return outcome.map(|()| connection),
+                    result => return result.map(|()| connection),
                 }
             }
         });
+
         Ok(Box::new(Handle(Arc::new(connection.await?.into()))))
     }
 }
@@ -57,17 +63,21 @@ impl Database for File {
 #[async_trait]
 impl Connection for Handle {
     async fn batch(&self, sql: &str) -> Result<(), StoreError> {
-        let (connection, sql) = (self.0.clone(), sql.to_owned());
+        let connection = self.0.clone();
+        let sql = sql.to_owned();
         blocking(move || Ok(connection.lock().execute_batch(&sql)?)).await
     }
 
     async fn query(&self, sql: &str, values: Vec<Value>) -> Result<Vec<Value>, StoreError> {
-        // SQLite takes `$2` for a name, and `?2` for the second value.
-        let (connection, sql) = (self.0.clone(), sql.replace('$', "?"));
+        let connection = self.0.clone();
+        // SQLite treats `$2` as a named parameter. Its syntax for the second positional one is
+        // `?2`.
+        let sql = sql.replace('$', "?");
         let values = values.into_iter().map(|value| match value {
-            Value::String(text) => Sql::Text(text),
+            Value::String(text) => SqlValue::Text(text),
             other => other.as_i64().into(),
         });
+
         blocking(move || {
             let connection = connection.lock();
             let mut statement = connection.prepare_cached(&sql)?;
@@ -82,6 +92,7 @@ impl Connection for Handle {
     }
 }
 
+/// Converts a row to a JSON object with one field per column.
 fn object(row: &rusqlite::Row<'_>) -> rusqlite::Result<Value> {
     let field = |(index, name)| {
         let value: Value = match row.get_ref(index)? {
@@ -98,12 +109,14 @@ fn object(row: &rusqlite::Row<'_>) -> rusqlite::Result<Value> {
 async fn blocking<T: Send + 'static>(
     job: impl FnOnce() -> Result<T, StoreError> + Send + 'static,
 ) -> Result<T, StoreError> {
-    let ended = tokio::task::spawn_blocking(job).await;
-    ended.map_err(|error| StoreError::Failed(format!("SQLite: {error}")))?
+    let joined = tokio::task::spawn_blocking(job).await;
+    joined.map_err(|error| StoreError::Failed(format!("SQLite: {error}")))?
 }
 
-/// Waits a few milliseconds, with jitter. SQLite's own handler backs off to 100 ms, so replicas with short waits would
-/// starve one that has waited for long.
+/// The busy handler: sleeps for a few milliseconds with jitter, and returns whether to try again.
+///
+/// SQLite's default handler backs off to 100 ms, which would let replicas that have only just
+/// started waiting starve one that has waited for a long time.
 fn wait_for_the_file(tries: i32) -> bool {
     let mean = Duration::from_millis(5);
     std::thread::sleep(mean.mul_f64(rand::random_range(0.4..1.6)));

@@ -1,4 +1,4 @@
-//! The longer SQL statements. SQLite and Postgres both understand each of them.
+//! The longer SQL statements. Each of them is valid in both SQLite and Postgres.
 
 pub(super) const TABLES: &str = "
 CREATE TABLE IF NOT EXISTS accounts (
@@ -18,7 +18,8 @@ CREATE TABLE IF NOT EXISTS replicas (name TEXT PRIMARY KEY, seen_at BIGINT NOT N
 pub(super) const ADD_ACCOUNT: &str = "
 INSERT INTO accounts (user_id, initial, balance, opened_at) VALUES ($1, $2, $2, $3) ON CONFLICT (user_id) DO NOTHING";
 
-/// `lost_before` keeps the lost updates from before a reset, because their metric is a counter.
+/// Opens or resets an account. `lost_before` carries over the lost updates from before a reset,
+/// because their metric is a counter and must not decrease.
 pub(super) const OPEN_ACCOUNT: &str = "
 INSERT INTO accounts AS a (user_id, initial, balance, opened_at) VALUES ($1, $2, $2, $3)
 ON CONFLICT (user_id) DO UPDATE SET initial = $2, balance = $2, opened_at = $3, deducted = 0, applied = 0, reflected = 0,
@@ -29,20 +30,32 @@ pub(super) const CREATE_ORDER: &str = "
 INSERT INTO orders (id, user_id, amount, status, last_token, caller_token) VALUES ($1, $2, $3, 'pending', $4, $5)
 ON CONFLICT (id) DO NOTHING RETURNING id";
 
-/// The assignments and the condition of a fenced update of an account.
-pub(super) const DEDUCT: (&str, &str) = (
-    "balance = $4, reflected = $5, applied = applied + 1, deducted = deducted + $6, version = version + 1",
-    "epoch = $7",
-);
+/// The parts of a fenced `UPDATE` that differ between tables. Parameters `$1` to `$3` are reserved
+/// for the row's key, the fencing token and the expected version.
+#[derive(Clone, Copy)]
+pub(super) struct FencedUpdate {
+    pub(super) assignments: &'static str,
+    /// An additional condition for the `WHERE` clause.
+    pub(super) condition: &'static str,
+}
 
-/// The same for an order.
-pub(super) const SET_STATUS: (&str, &str) = ("status = $4, version = $5", "TRUE");
+/// Deducts from an account, unless the account has been reset since it was read.
+pub(super) const DEDUCT: FencedUpdate = FencedUpdate {
+    assignments: "balance = $4, reflected = $5, applied = applied + 1, deducted = deducted + $6, version = version + 1",
+    condition: "epoch = $7",
+};
+
+/// Sets the status of an order.
+pub(super) const SET_STATUS: FencedUpdate = FencedUpdate {
+    assignments: "status = $4, version = $5",
+    condition: "TRUE",
+};
 
 pub(super) const ENTER: &str = "
 INSERT INTO ledger (user_id, amount, balance_read, balance_written, order_id, token, mode, replica, at)
 VALUES ($1, $2, $3, $4, $5, $6, $7, $8, $9)";
 
-/// Floating-point sums cannot overflow.
+/// Sums over all accounts. The sums use floating point so that they cannot overflow.
 pub(super) const TOTALS: &str = "
 SELECT COALESCE(SUM(CAST(balance AS FLOAT)), 0) AS balance, COALESCE(SUM(CAST(initial - deducted AS FLOAT)), 0) AS expected,
     COALESCE(SUM(CAST(lost_before + applied - reflected AS FLOAT)), 0) AS lost_updates FROM accounts";

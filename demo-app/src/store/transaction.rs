@@ -1,12 +1,14 @@
-//! Transactions: the locks on rows, and the writes that depend on earlier reads.
+//! Transactions, which lock rows and apply the writes that depend on earlier reads.
 
 use serde_json::{Value, json};
 
 use super::pool::Lent;
+use super::statements::FencedUpdate;
 use super::{Account, Order, Row, Snapshot, StoreError, Token, statements};
 use crate::clock;
 
-/// Maximum sum of deductions of one account. It is so far below `i64::MAX` that concurrent writes cannot overflow it.
+/// The maximum sum of an account's deductions. It is far enough below `i64::MAX` that concurrent
+/// writes cannot cause an overflow.
 const DEDUCTED_LIMIT: i64 = 1_000_000_000_000_000_000;
 
 /// A write that depends on earlier reads.
@@ -18,20 +20,20 @@ pub struct Change {
     pub order: Option<(Order, &'static str)>,
 }
 
-/// The author of a [`Change`], and the conditions under which it is applied.
+/// Who is writing a [`RowChanges`], and the conditions under which the write is applied.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Writer<'a> {
-    /// The replica, for the ledger.
+    /// The replica's name, which is recorded in the ledger.
     pub replica: &'a str,
-    /// The lock mode, for the ledger.
+    /// The lock mode, which is recorded in the ledger.
     pub mode: &'a str,
-    /// The fencing tokens of the rows, the account's first. A row without one is not fenced.
+    /// One fencing token per row, starting with the account's. A row without a token is not fenced.
     pub tokens: &'a [Token],
     /// Whether the write is refused if a row has changed since the read.
     pub compares_versions: bool,
 }
 
-/// An open transaction. If it is dropped, nothing is written.
+/// An open transaction. Dropping it discards its writes.
 pub struct Transaction<'a>(Lent<'a>);
 
 impl<'a> Transaction<'a> {
@@ -40,106 +42,129 @@ impl<'a> Transaction<'a> {
         Ok(Self(connection))
     }
 
-    /// Reads rows, and locks them against all other writers until the transaction ends. Name the account first, so that
-    /// two payments cannot deadlock.
+    /// Reads rows, and locks them against all other writers until the transaction ends. List the
+    /// account first, so that two payments cannot deadlock.
     pub async fn lock(&self, rows: &[Row]) -> Result<Snapshot, StoreError> {
         Snapshot::read(&self.0, rows, self.0.dialect().lock).await
     }
 
-    /// Applies a change completely and commits, or writes nothing.
+    /// Applies a change atomically and commits it. On an error, the transaction is rolled back.
     pub async fn apply(self, change: &Change, writer: Writer<'_>) -> Result<(), StoreError> {
         let written = self.write(change, writer).await;
         self.end(written).await
     }
 
-    /// Writes nothing. Unlike dropping the transaction, this keeps its connection open.
+    /// Discards the transaction's writes. Unlike dropping the transaction, this keeps the
+    /// connection open for reuse.
     pub async fn roll_back(self) {
         if self.0.batch("ROLLBACK").await.is_ok() {
             self.0.give_back();
         }
     }
 
+    /// Opens or resets an account, clears its ledger, and commits.
     pub(super) async fn open_account(self, id: &str, balance: i64) -> Result<Account, StoreError> {
         let values = json!([id, balance, clock::wall_ms()]);
         let opened = self.0.query(statements::OPEN_ACCOUNT, values).await?.pop();
+
         let sql = "DELETE FROM ledger WHERE user_id = $1";
         self.0.query::<Value>(sql, json!([id])).await?;
+
         self.end(opened.ok_or(StoreError::Changed)).await
     }
 
-    async fn end<T>(self, outcome: Result<T, StoreError>) -> Result<T, StoreError> {
-        if outcome.is_err() {
+    /// Commits if `result` is `Ok`, and rolls back otherwise.
+    async fn end<T>(self, result: Result<T, StoreError>) -> Result<T, StoreError> {
+        if result.is_err() {
             self.roll_back().await;
-            return outcome;
+            return result;
         }
+
         self.0.batch("COMMIT").await.map_err(|error| match error {
-            StoreError::Unreachable(why) => StoreError::Unconfirmed(why),
+            StoreError::Unreachable(reason) => StoreError::Unconfirmed(reason),
             other => other,
         })?;
         self.0.give_back();
-        outcome
+        result
     }
 
     async fn write(&self, change: &Change, writer: Writer<'_>) -> Result<(), StoreError> {
         let mut tokens = writer.tokens.iter().copied();
-        let compared = |version: i64| writer.compares_versions.then_some(version);
-        if let Some((read, amount)) = &change.account {
-            let is_in_range = read.deducted.saturating_add(*amount) <= DEDUCTED_LIMIT;
-            let balance = read.balance.checked_sub(*amount).filter(|_| is_in_range);
+        let expected_version = |version: i64| writer.compares_versions.then_some(version);
+
+        if let Some((account, amount)) = &change.account {
+            let is_in_range = account.deducted.saturating_add(*amount) <= DEDUCTED_LIMIT;
+            let balance = account.balance.checked_sub(*amount).filter(|_| is_in_range);
             let balance = balance.ok_or(StoreError::Overflow)?;
-            let (row, token) = (Row::Account(read.user_id.clone()), tokens.next());
-            let values = [balance, read.reflected + 1, *amount, read.epoch].map(Value::from);
+
+            let row = Row::Account(account.user_id.clone());
+            let token = tokens.next();
+            let values = [balance, account.reflected + 1, *amount, account.epoch].map(Value::from);
             self.update(
                 statements::DEDUCT,
                 &row,
                 token,
-                compared(read.version),
+                expected_version(account.version),
                 &values,
             )
             .await?;
-            let order = change.order.as_ref().map(|(order, _)| &order.id);
+
+            let order_id = change.order.as_ref().map(|(order, _)| &order.id);
             let token = token.map(|token| token.place().1);
-            let entry = json!([
-                read.user_id,
+            let ledger_entry = json!([
+                account.user_id,
                 amount,
-                read.balance,
+                account.balance,
                 balance,
-                order,
+                order_id,
                 token,
                 writer.mode,
                 writer.replica,
                 clock::wall_ms()
             ]);
-            self.0.query::<Value>(statements::ENTER, entry).await?;
+            self.0
+                .query::<Value>(statements::ENTER, ledger_entry)
+                .await?;
         }
-        if let Some((read, status)) = &change.order {
-            let (row, token) = (Row::Order(read.id.clone()), tokens.next());
-            let values = [json!(status), json!(read.version + 1)];
+
+        if let Some((order, status)) = &change.order {
+            let row = Row::Order(order.id.clone());
+            let token = tokens.next();
+            let values = [json!(status), json!(order.version + 1)];
             self.update(
                 statements::SET_STATUS,
                 &row,
                 token,
-                compared(read.version),
+                expected_version(order.version),
                 &values,
             )
             .await?;
         }
+
         Ok(())
     }
 
-    /// Updates a row unless its fence has seen a higher token or its version differs. The comparisons are part of the
-    /// statement that writes, so no other writer can come between them. `values` are those from `$4` on.
+    /// Updates a row, unless its fence has seen a higher token or its version differs from
+    /// `version`. The comparisons are part of the `UPDATE` itself, so no other writer can get in
+    /// between.
+    ///
+    /// `values` are the statement's parameters from `$4` onwards.
     async fn update(
         &self,
-        (assignments, condition): (&str, &str),
+        statement: FencedUpdate,
         row: &Row,
         token: Option<Token>,
         version: Option<i64>,
         values: &[Value],
     ) -> Result<(), StoreError> {
+        let FencedUpdate {
+            assignments,
+            condition,
+        } = statement;
         let (table, key, id) = row.place();
         let (fence, token) = token.map(Token::place).unzip();
         let fence = fence.unwrap_or("last_token");
+
         let sql = format!(
             "UPDATE {table} SET {assignments}, {fence} = COALESCE($2, {fence})
             WHERE {key} = $1 AND {fence} <= COALESCE($2, {fence}) AND version = COALESCE($3, version) AND {condition}
@@ -149,9 +174,12 @@ impl<'a> Transaction<'a> {
         if !self.0.query::<Value>(&sql, values.into()).await?.is_empty() {
             return Ok(());
         }
+
+        // No row matched. Read the fence to tell a stale token from a concurrent change.
         let sql = format!("SELECT {fence} FROM {table} WHERE {key} = $1");
-        let seen: Option<Value> = self.0.query(&sql, json!([id])).await?.pop();
-        Err(match token.zip(seen.and_then(|row| row[fence].as_i64())) {
+        let current: Option<Value> = self.0.query(&sql, json!([id])).await?.pop();
+        let highest = current.and_then(|row| row[fence].as_i64());
+        Err(match token.zip(highest) {
             Some((token, highest)) if token < highest => StoreError::Stale { token, highest },
             _ => StoreError::Changed,
         })

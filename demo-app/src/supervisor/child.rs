@@ -1,7 +1,8 @@
-//! `pawl-demo child`: replaces itself with another program that the kernel kills when its parent ends for any reason.
+//! `pawl-demo child`: executes another program, which the kernel kills when the parent exits for
+//! any reason.
 //!
-//! The parent cannot request this for a child without unsafe code, so the child requests it and then executes the
-//! program. The setting persists across the exec.
+//! A parent cannot set the parent-death signal for its child without unsafe code. So this command
+//! sets the signal for itself and then calls `exec`, which preserves the setting.
 
 use std::os::unix::process::CommandExt;
 use std::path::PathBuf;
@@ -12,26 +13,28 @@ use rustix::process::{Pid, Signal, getppid, set_parent_process_death_signal};
 
 use crate::error::{CommandError, failed};
 
-/// Executes a program that ends with its parent.
+/// Executes a program that is killed when its parent exits.
 #[derive(Debug, Clone, Args)]
 pub struct Options {
     /// The parent's process id
     #[arg(long)]
     pub parent: i32,
-    /// The program
+    /// The program to execute
     pub program: PathBuf,
-    /// Its subcommand
+    /// The program's subcommand
     pub command: Option<String>,
 }
 
-/// Executes the program. Returns only if that failed.
+/// Replaces this process with the program. Returns only on failure.
 pub fn run(options: &Options) -> Result<(), CommandError> {
     set_parent_process_death_signal(Some(Signal::KILL))
         .map_err(failed("cannot be tied to the parent"))?;
-    // If the parent ended before the setting took effect, the kernel would never end this process.
+
+    // If the parent exited before the signal was set, the kernel would never kill this process.
     if getppid() != Pid::from_raw(options.parent) {
         return Err(CommandError::Failed("the parent has ended".to_owned()));
     }
+
     let error = Command::new(&options.program).args(&options.command).exec();
     Err(error).map_err(failed(format!("cannot run {}", options.program.display())))
 }

@@ -1,7 +1,7 @@
-//! Free ports of the loopback interface for children.
+//! Finds free loopback ports for child processes.
 //!
-//! They are below the range of outgoing connections, so that none of this program's own connections can use a port
-//! between its choice and the child's bind.
+//! The ports are below the ephemeral range, so none of this program's outgoing connections can take
+//! a port before the child binds it.
 
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::os::linux::net::SocketAddrExt;
@@ -9,20 +9,25 @@ use std::os::unix::net::{self as unix, UnixListener};
 
 use crate::error::CommandError;
 
-/// An address that is not in use. No demo on this machine gets it again while this process runs.
+/// Returns a loopback address that is not in use. While this process runs, no other call on this
+/// machine returns the same address.
 pub fn free_address() -> Result<SocketAddr, CommandError> {
     let mut candidates = (0..1000).map(|_| rand::random_range(20_000..32_000));
-    let text = "no port from 20000 to 31999 is free on 127.0.0.1";
+    let message = "no port from 20000 to 31999 is free on 127.0.0.1";
     candidates
         .find_map(reserve)
-        .ok_or_else(|| CommandError::Failed(text.to_owned()))
+        .ok_or_else(|| CommandError::Failed(message.to_owned()))
 }
 
+/// Reserves a free port against other demo processes, by binding an abstract Unix socket that is
+/// named after it. Returns `None` if the port is reserved or in use.
 fn reserve(port: u16) -> Option<SocketAddr> {
     let name = unix::SocketAddr::from_abstract_name(format!("pawl-demo-port-{port}")).ok()?;
     let reservation = UnixListener::bind_addr(&name).ok()?;
     let probe = TcpListener::bind((Ipv4Addr::LOCALHOST, port)).ok()?;
-    // The kernel releases an abstract socket when this process ends for any reason.
+
+    // Keep the reservation for the life of the process. The kernel releases an abstract socket
+    // however the process exits.
     std::mem::forget(reservation);
     probe.local_addr().ok()
 }

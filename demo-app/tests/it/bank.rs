@@ -1,4 +1,4 @@
-//! Tests of the bank's API on SQLite, with banks as processes.
+//! Tests of the bank's API, with bank processes that store their data in SQLite.
 
 use std::time::Duration;
 
@@ -44,9 +44,17 @@ async fn an_account_is_opened_read_and_spent_from() {
     );
 
     let (status, account) = bank.get("/api/balance/ann").await;
-    let expected = json!({"userId": "ann", "initial": 250, "balance": 150, "expected": 150, "deductions": 1,
-                          "lostUpdates": 0, "lastToken": 0});
+    let expected = json!({
+        "userId": "ann",
+        "initial": 250,
+        "balance": 150,
+        "expected": 150,
+        "deductions": 1,
+        "lostUpdates": 0,
+        "lastToken": 0,
+    });
     assert_eq!((status, account), (200, expected));
+
     assert_eq!(bank.get("/livez").await.0, 200);
     let metrics = bank.text("/metrics").await;
     for line in [
@@ -67,21 +75,21 @@ async fn an_account_is_opened_read_and_spent_from() {
 async fn two_replicas_without_a_lock_lose_money_and_say_so() {
     let dir = tempfile::tempdir().unwrap();
     let options = ["--lock-mode", "none", "--think", "150ms"];
-    let (a, b) = (
-        Bank::start(&books(dir.path()), &options).await,
-        Bank::start(&books(dir.path()), &options).await,
-    );
+    let a = Bank::start(&books(dir.path()), &options).await;
+    let b = Bank::start(&books(dir.path()), &options).await;
     a.post(
         "/api/balance/init",
         json!({"userId": "ann", "balance": 1000}),
     )
     .await;
+
     let deduct = json!({"userId": "ann", "amount": 100});
     let (x, y) = tokio::join!(
         a.post("/api/deduct", deduct.clone()),
         b.post("/api/deduct", deduct)
     );
     assert_eq!((x.0, y.0), (200, 200));
+
     let (_, account) = b.get("/api/balance/ann").await;
     let shown = ["balance", "expected", "lostUpdates"].map(|n| account[n].as_i64().unwrap());
     assert_eq!(shown, [900, 800, 1]);
@@ -108,12 +116,14 @@ async fn row_and_optimistic_lose_nothing_on_two_replicas() {
                 json!({"userId": "ann", "balance": 1000}),
             )
             .await;
+
         let deduct = json!({"userId": "ann", "amount": 100});
         let answers =
             join_all((0..14).map(|i| banks[i % 2].post("/api/deduct", deduct.clone()))).await;
         let mut statuses: Vec<u16> = answers.iter().map(|(status, _)| *status).collect();
         statuses.sort_unstable();
         assert_eq!(statuses, [vec![200; 10], vec![402; 4]].concat(), "{mode}");
+
         let (_, account) = banks[1].get("/api/balance/ann").await;
         assert_eq!(
             (account["balance"].as_i64(), account["lostUpdates"].as_i64()),
@@ -136,6 +146,7 @@ async fn an_order_is_paid_once_and_together_with_the_account() {
         json!({"userId": "ann", "balance": 100}),
     )
     .await;
+
     assert_eq!(
         bank.post("/api/orders/o-1", json!({"amount": 60})).await.0,
         201
@@ -155,6 +166,7 @@ async fn an_order_is_paid_once_and_together_with_the_account() {
     assert_eq!(bank.get("/api/orders/o-2").await.1["status"], "pending");
     assert_eq!(bank.get("/api/orders/o-1").await.1["status"], "paid");
     assert_eq!(bank.get("/api/balance/ann").await.1["balance"], 40);
+
     assert_eq!(
         bank.send(
             Method::PATCH,
@@ -175,6 +187,7 @@ async fn an_order_is_paid_once_and_together_with_the_account() {
         )
         .await;
     assert_eq!((status, problem["code"].as_str()), (409, Some("status")));
+
     assert_eq!(
         pay("nothing").await.1["code"],
         "insufficient",
@@ -195,6 +208,7 @@ async fn the_fence_refuses_late_writes() {
         json!({"userId": "ann", "balance": 100}),
     )
     .await;
+
     let deduct = async |token: &str| {
         bank.send(
             Method::POST,
@@ -204,6 +218,7 @@ async fn the_fence_refuses_late_writes() {
         )
         .await
     };
+
     assert_eq!(deduct("7").await.0, 200);
     assert_eq!(deduct("7").await.0, 200, "the same holder may write again");
     let (status, problem) = deduct("6").await;
@@ -216,14 +231,16 @@ async fn the_fence_refuses_late_writes() {
         (409, Some("stale"), Some(7))
     );
     assert_eq!(bank.get("/api/balance/ann").await.1["balance"], 80);
+
     let (status, _) = bank
         .post("/api/deduct", json!({"userId": "ann", "amount": 10}))
         .await;
     assert_eq!(
         status, 200,
-        "a caller without a token gets one of the books'"
+        "a caller without a token gets one from the store"
     );
 
+    // Orders are fenced too.
     bank.send(
         Method::POST,
         "/api/orders/o-1",
@@ -231,6 +248,7 @@ async fn the_fence_refuses_late_writes() {
         &[("x-fence-token", "3")],
     )
     .await;
+
     let patch = async |token: &str, delay: &str| {
         let headers = [("x-fence-token", token), ("x-simulate-delay", delay)];
         bank.send(
@@ -259,6 +277,7 @@ async fn pending_requests_are_answered_at_shutdown() {
         json!({"userId": "ann", "balance": 100}),
     )
     .await;
+
     let headers = [("x-simulate-delay", "800ms")];
     let deduct = bank.send(
         Method::POST,
@@ -267,12 +286,12 @@ async fn pending_requests_are_answered_at_shutdown() {
         &headers,
     );
     let (answer, ()) = tokio::join!(deduct, async {
-        until("it is stalled", async || {
+        until("the request is stalled", async || {
             bank.get("/api/status").await.1["delayed"] == 1
         })
         .await;
         bank.process.signal(Signal::TERM);
-        until("it takes no more", async || {
+        until("the bank refuses new requests", async || {
             bank.client
                 .get("/livez", Duration::from_secs(5))
                 .await
@@ -280,8 +299,10 @@ async fn pending_requests_are_answered_at_shutdown() {
         })
         .await;
     });
+
     assert_eq!(answer.0, 200);
     assert_eq!(bank.process.ended().await.code(), Some(0));
+
     let bank = Bank::start(&books(dir.path()), &["--lock-mode", "none"]).await;
     assert_eq!(bank.get("/api/balance/ann").await.1["balance"], 90);
 }
@@ -291,6 +312,8 @@ async fn a_caller_that_leaves_does_not_leave_the_lock_behind() {
     let dir = tempfile::tempdir().unwrap();
     let (sidecar, _process) = sidecar(dir.path()).await;
     let bank = Bank::start_with_sidecar(dir.path(), &sidecar).await;
+
+    // Disconnect while the request holds the lock.
     {
         let headers = [("x-simulate-delay", "500ms")];
         let left = bank.send(
@@ -300,20 +323,24 @@ async fn a_caller_that_leaves_does_not_leave_the_lock_behind() {
             &headers,
         );
         tokio::select! {
-            _ = left => panic!("it did not stall"),
-            () = until("it is stalled", async || bank.get("/api/status").await.1["delayed"] == 1) => {}
+            _ = left => panic!("the request did not stall"),
+            () = until("the request is stalled", async || {
+                bank.get("/api/status").await.1["delayed"] == 1
+            }) => {}
         }
     }
+
     let (status, receipt) = bank
         .post("/api/deduct", json!({"userId": "ann", "amount": 10}))
         .await;
     assert_eq!(
         (status, receipt["balance"].as_i64()),
         (200, Some(80)),
-        "both were done, one after the other"
+        "both deductions were applied, one after the other"
     );
     let token = receipt["lock"]["fencingToken"].as_i64().unwrap();
     assert_eq!(bank.get("/api/balance/ann").await.1["lastToken"], token);
+
     let pay = json!({"userId": "ann", "orderId": "o-1"});
     let (_, created) = bank.post("/api/orders/o-1", json!({"amount": 80})).await;
     let created = created["lastToken"].as_i64().unwrap();
@@ -324,7 +351,8 @@ async fn a_caller_that_leaves_does_not_leave_the_lock_behind() {
         (200, Some("paid")),
         "{receipt}"
     );
-    // Each key has its own token, and the receipt shows that of the first one.
+
+    // Each key has its own token. The receipt shows the token of the first key, the account.
     let of_account = bank.get("/api/balance/ann").await.1["lastToken"].as_i64();
     let of_order = bank.get("/api/orders/o-1").await.1["lastToken"].as_i64();
     assert_eq!(of_account, receipt["lock"]["fencingToken"].as_i64());

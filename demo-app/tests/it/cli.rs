@@ -1,13 +1,15 @@
-//! Tests of help texts, exit codes and errors before anything is started.
+//! Tests of the command line: help texts, exit codes and startup errors.
 
 use std::net::TcpListener;
 
 use crate::support::{demo, output, script, sidecar_program};
 
+/// Runs `pawl-demo`, and returns its exit code, stdout and stderr.
 async fn run(arguments: &[&str]) -> (i32, String, String) {
     finish(demo(arguments)).await
 }
 
+/// Runs a command, and returns its exit code, stdout and stderr.
 async fn finish(command: std::process::Command) -> (i32, String, String) {
     let ended = output(command).await;
     let text = |bytes| String::from_utf8(bytes).unwrap();
@@ -46,6 +48,7 @@ async fn every_command_explains_itself() {
         (&["hold", "--help"], &["--retries", "REDIS_URL"]),
     ] {
         let (code, out, err) = run(command).await;
+
         assert_eq!((code, err.as_str()), (0, ""), "{command:?}");
         for word in words {
             assert!(
@@ -53,7 +56,10 @@ async fn every_command_explains_itself() {
                 "{word} is missing in {command:?}:\n{out}"
             );
         }
-        assert!(!out.contains("  child"), "the hidden command is hidden");
+        assert!(
+            !out.contains("  child"),
+            "the internal `child` command is not listed"
+        );
     }
 }
 
@@ -61,6 +67,7 @@ async fn every_command_explains_itself() {
 async fn wrong_usage_exits_with_64_and_says_why() {
     let dir = tempfile::tempdir().unwrap();
     let out = dir.path().to_str().unwrap();
+
     for (arguments, words) in [
         (&[][..], "Usage"),
         (&["rob"], "unrecognized subcommand"),
@@ -131,6 +138,7 @@ async fn wrong_usage_exits_with_64_and_says_why() {
         let mut command = demo(arguments);
         command.env("BANK_LISTEN", "127.0.0.1:0");
         let (code, _, err) = finish(command).await;
+
         assert_eq!(code, 64, "{arguments:?}: {err}");
         assert!(
             err.contains(words),
@@ -140,15 +148,18 @@ async fn wrong_usage_exits_with_64_and_says_why() {
     }
 }
 
-/// The demo rewrites `--backend` without checking it, so only the sidecar can show that the result is valid.
+/// The demo translates `--backend` into a policy without validating it, so only the sidecar can
+/// confirm that the policy is valid.
 #[tokio::test]
 async fn the_sidecar_accepts_every_spelling_of_a_backend() {
     let dir = tempfile::tempdir().unwrap();
     let out = dir.path().to_str().unwrap();
     let real = sidecar_program().display().to_string();
-    // The script checks policies but does not serve them, so the race ends before it needs a server.
+    // The wrapper validates policies with the real sidecar but never serves them, so the race fails
+    // before it needs a backend server.
     let only_checks = format!("[ \"$1\" = --check ] && exec '{real}' \"$@\"");
     let only_checks = script(dir.path(), &only_checks);
+
     for backend in [
         "redis://h",
         "rediss://ann:secret@[::1]:7000/3",
@@ -172,6 +183,7 @@ async fn a_port_in_use_is_reported_as_such() {
     let address = taken.local_addr().unwrap().to_string();
     let dir = tempfile::tempdir().unwrap();
     let store = crate::support::books(dir.path());
+
     let (code, _, err) = run(&[
         "bank",
         "--lock-mode",
@@ -182,6 +194,7 @@ async fn a_port_in_use_is_reported_as_such() {
         &address,
     ])
     .await;
+
     assert_eq!(code, 1);
     assert!(
         err.contains(&format!(
@@ -190,9 +203,11 @@ async fn a_port_in_use_is_reported_as_such() {
         "{err}"
     );
 
-    let (out, serve) = (dir.path().join("out"), format!("--serve={address}"));
+    let out = dir.path().join("out");
+    let serve = format!("--serve={address}");
     let arguments = ["race", "--out", out.to_str().unwrap(), &serve];
     let (code, _, err) = run(&arguments).await;
+
     assert_eq!(code, 1);
     assert!(
         err.contains("Address already in use (os error 98); name another address with --serve="),
@@ -207,6 +222,7 @@ async fn a_sidecar_that_ends_is_reported_with_the_end_of_its_log() {
         "[ \"$1\" = --check ] && exit; echo 'policy accounts: no such backend' >&2; exit 64";
     let broken = script(dir.path(), broken);
     let out = dir.path().join("out");
+
     let (code, _, err) = run(&[
         "race",
         "--sidecar-bin",
@@ -215,6 +231,7 @@ async fn a_sidecar_that_ends_is_reported_with_the_end_of_its_log() {
         out.to_str().unwrap(),
     ])
     .await;
+
     assert_eq!(code, 1);
     for words in [
         "sidecar 1 did not start: it ended: exit status: 64",

@@ -1,8 +1,8 @@
-//! Runs every command of `docs/demos.md` against real servers and compares its output with the page. Everything runs
-//! twice on the same store.
+//! Runs every command in `docs/demos.md` against real servers, and compares its output with the
+//! output on that page. The whole page runs twice on the same store.
 //!
-//! The page uses common ports, so it runs in its own network, process and mount namespaces. When their first process
-//! ends, the kernel ends all others.
+//! The page uses well-known ports, so it runs in its own network, PID and mount namespaces. When
+//! the first process in the PID namespace exits, the kernel kills all the others.
 
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
@@ -13,12 +13,12 @@ use rustix::process::{Signal, geteuid};
 
 use crate::support::Running;
 
-/// Separates the outputs of two commands.
+/// The line that is printed after each command, to separate their outputs.
 const MARK: &str = "=== next ===";
-/// Timeout for running the page twice, on a busy machine.
+/// The timeout for running the page twice. It allows for a busy machine.
 const LIMIT: Duration = Duration::from_mins(12);
 
-/// A command of the page, with its line number and expected output.
+/// A command from the page, with its line number and expected output.
 #[derive(Debug, PartialEq)]
 struct Example {
     line: usize,
@@ -26,7 +26,8 @@ struct Example {
     says: Vec<String>,
 }
 
-/// The commands of all console blocks. A line that starts with `> ` continues the previous command.
+/// Extracts the commands from all `console` blocks. A line that starts with `> ` continues the
+/// previous command.
 fn examples(page: &str) -> Vec<Example> {
     let mut examples: Vec<Example> = Vec::new();
     let mut is_block = false;
@@ -57,17 +58,19 @@ fn examples(page: &str) -> Vec<Example> {
     examples
 }
 
-/// Whether a line matches that of the page, where `…` matches any text.
+/// Returns whether a line of output matches the expected line, in which `…` matches any text.
 fn is_line(said: &str, expected: &str) -> bool {
     let mut parts = expected.split('…');
     let first = parts.next().unwrap_or_default();
     let Some(mut rest) = said.strip_prefix(first) else {
         return false;
     };
+
     let mut parts: Vec<&str> = parts.collect();
     let Some(last) = parts.pop() else {
         return rest.is_empty();
     };
+
     for part in parts {
         match rest.split_once(part) {
             Some((_, after)) => rest = after,
@@ -77,7 +80,8 @@ fn is_line(said: &str, expected: &str) -> bool {
     rest.ends_with(last)
 }
 
-/// Whether all lines match. A line that contains only `…` matches any number of lines.
+/// Returns whether all lines of output match. An expected line that consists of `…` matches any
+/// number of lines.
 fn are_lines(said: &[&str], expected: &[String]) -> bool {
     match (said, expected) {
         (said, [expected, rest @ ..]) if expected == "…" => {
@@ -100,6 +104,7 @@ fn the_page_is_parsed_and_compared() {
         (echo.line, echo.command.as_str()),
         (3, "for i in 1 2; do\n  echo $i\ndone")
     );
+
     for (said, is_so) in [
         (&["1", "2"][..], true),
         (&["1"], true),
@@ -107,6 +112,7 @@ fn the_page_is_parsed_and_compared() {
     ] {
         assert_eq!(are_lines(said, &echo.says), is_so, "{said:?}");
     }
+
     for (said, expected, is_so) in [
         ("a b c", "a…c", true),
         ("a b c", "a…b…", true),
@@ -123,12 +129,15 @@ fn the_page_is_parsed_and_compared() {
 async fn every_command_has_the_output_of_the_page() {
     let page = include_str!("../../../docs/demos.md");
     let examples = examples(page);
+
     let folder = place();
     let commands = examples.iter().map(|example| &example.command);
     let script: Vec<String> = commands.map(|c| format!("{c}\necho '{MARK}'\n")).collect();
     let script = script.concat();
     std::fs::write(folder.path().join("page.sh"), script).unwrap();
+
     let said = run_twice(folder.path()).await;
+
     for (round, said) in ["the first time", "the second time"].iter().zip(said) {
         let mark = format!("{MARK}\n");
         let mut parts = said.split(&mark);
@@ -139,21 +148,23 @@ async fn every_command_has_the_output_of_the_page() {
         } in &examples
         {
             let part = parts.next().unwrap_or_default();
-            // Ignores the shell's messages about processes that the page kills.
+            // Ignore the shell's messages about processes that the commands kill.
             let lines: Vec<&str> = part
                 .lines()
                 .filter(|l| !l.contains("page.sh: line"))
                 .collect();
+
             assert!(
                 are_lines(&lines, says),
-                "docs/demos.md, line {line}, {round}:\n$ {command}\n--- it says ---\n{part}--- the page has ---\n{}\n--- all ---\n{said}",
+                "docs/demos.md, line {line}, {round}:\n$ {command}\n--- actual ---\n{part}--- expected ---\n{}\n--- full output ---\n{said}",
                 says.join("\n")
             );
         }
     }
 }
 
-/// A folder with the programs that a user other than root can access, because Postgres refuses to run as root.
+/// Creates a working directory with copies of the programs. If this process is root, the directory
+/// belongs to the user `postgres`, because Postgres refuses to run as root.
 fn place() -> tempfile::TempDir {
     let folder = tempfile::tempdir().unwrap();
     let demo = Path::new(env!("CARGO_BIN_EXE_pawl-demo"));
@@ -167,6 +178,7 @@ fn place() -> tempfile::TempDir {
         );
         std::fs::copy(&program, folder.path().join("bin").join(name)).unwrap();
     }
+
     if geteuid().is_root() {
         std::fs::set_permissions(folder.path(), std::fs::Permissions::from_mode(0o755)).unwrap();
         let given = Command::new("chown")
@@ -178,10 +190,11 @@ fn place() -> tempfile::TempDir {
             "this test needs Postgres: apt-get install postgresql"
         );
     }
+
     folder
 }
 
-/// Runs `page.sh` in this folder twice, and returns both outputs.
+/// Runs the `page.sh` in `dir` twice in new namespaces, and returns the output of each run.
 async fn run_twice(folder: &Path) -> [String; 2] {
     let mut command = Command::new("unshare");
     let as_user: &[&str] = if geteuid().is_root() {
@@ -204,8 +217,9 @@ async fn run_twice(folder: &Path) -> [String; 2] {
         "--",
     ]);
     let twice =
-        "ip link set lo up && for round in 1 2; do \"$@\" bash page.sh > said.$round 2>&1; done";
+        "ip link set lo up && for round in 1 2; do \"$@\" bash page.sh > output.$round 2>&1; done";
     command.args(["sh", "-c", twice, "sh"]).args(as_user);
+
     let path = std::env::var("PATH").unwrap_or_default();
     command
         .env_clear()
@@ -215,17 +229,20 @@ async fn run_twice(folder: &Path) -> [String; 2] {
         .env("LC_ALL", "C.UTF-8")
         .current_dir(folder)
         .stdin(Stdio::null());
+
     let mut running = Running(
         command
             .spawn()
             .expect("this test needs unshare: apt-get install util-linux"),
     );
-    let said = |round: u8| -> PathBuf { folder.join(format!("said.{round}")) };
+
+    let said = |round: u8| -> PathBuf { folder.join(format!("output.{round}")) };
     let read = |round| std::fs::read_to_string(said(round)).unwrap_or_default();
     let ended = tokio::time::timeout(LIMIT, running.ended_at_last()).await;
     if ended.is_err() {
         running.signal(Signal::KILL);
     }
+
     let all = [read(1), read(2)];
     assert!(
         ended.is_ok_and(|status| status.success()),

@@ -1,4 +1,5 @@
-//! Tests of the demo's programs as processes, of its stores with real servers, and of its page in a browser.
+//! Integration tests of the demo. They run its commands as processes, its stores against real
+//! servers, and its web page in a browser.
 
 #![expect(
     clippy::unwrap_used,

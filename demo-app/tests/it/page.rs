@@ -1,4 +1,4 @@
-//! Tests of the live page in a real browser.
+//! Tests of the bank's live web page in a real browser.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -8,7 +8,8 @@ use serde_json::json;
 
 use crate::support::{Bank, books, output, sidecar, until};
 
-/// Opens a page in headless Chromium, returns the document after a short time, and saves a screenshot.
+/// Loads `url` in headless Chromium, and lets its scripts run for four seconds of virtual time.
+/// Returns the resulting DOM and the path of a screenshot.
 async fn browse(url: &str, name: &str, dark: bool) -> (String, PathBuf) {
     let chromium = [
         "/usr/bin/chromium",
@@ -18,10 +19,12 @@ async fn browse(url: &str, name: &str, dark: bool) -> (String, PathBuf) {
     let Some(chromium) = chromium.iter().find(|path| Path::new(path).exists()) else {
         panic!("this test needs a browser: apt-get install -y --no-install-recommends chromium");
     };
+
     let shots = Path::new(env!("CARGO_MANIFEST_DIR")).join("../target/screenshots");
     std::fs::create_dir_all(&shots).unwrap();
     let shot = shots.canonicalize().unwrap().join(format!("{name}.png"));
     let _ = std::fs::remove_file(&shot);
+
     let profile = tempfile::tempdir().unwrap();
     let mut command = Command::new(chromium);
     command.args([
@@ -49,6 +52,7 @@ async fn browse(url: &str, name: &str, dark: bool) -> (String, PathBuf) {
     command
         .arg(format!("--screenshot={}", shot.display()))
         .arg(url);
+
     let ended = output(command).await;
     assert!(
         ended.status.success(),
@@ -58,7 +62,7 @@ async fn browse(url: &str, name: &str, dark: bool) -> (String, PathBuf) {
     (String::from_utf8(ended.stdout).unwrap(), shot)
 }
 
-/// The text of the element with this id.
+/// Returns the text of the element with the given id.
 fn text_of(dom: &str, id: &str) -> String {
     let (_, rest) = dom
         .split_once(&format!("id=\"{id}\""))
@@ -67,12 +71,13 @@ fn text_of(dom: &str, id: &str) -> String {
     rest.split_once('<').unwrap().0.to_owned()
 }
 
-/// The rows of the table body with this id, without tags.
+/// Returns the text of each row in the table body with the given id.
 fn rows_of(dom: &str, id: &str) -> Vec<String> {
     let (_, rest) = dom
         .split_once(&format!("<tbody id=\"{id}\">"))
         .unwrap_or_else(|| panic!("{id} is missing in\n{dom}"));
     let body = rest.split_once("</tbody>").unwrap().0;
+
     let plain = |row: &str| {
         let texts = row
             .split('<')
@@ -83,6 +88,7 @@ fn rows_of(dom: &str, id: &str) -> Vec<String> {
             .collect::<Vec<_>>()
             .join(" ")
     };
+
     body.split("<tr")
         .skip(1)
         .map(|row| plain(&format!("<tr{row}")))
@@ -110,6 +116,7 @@ async fn the_page_shows_lost_updates_and_lock_holders() {
     let a = Bank::start(&store, &[&unlocked[..], &["--name", "till-1"]].concat()).await;
     let b = Bank::start(&store, &[&unlocked[..], &["--name", "till-2"]].concat()).await;
     let c = Bank::start(&store, &locked).await;
+
     for (bank, user) in [(&a, "unlocked"), (&c, "locked")] {
         bank.post(
             "/api/balance/init",
@@ -117,6 +124,8 @@ async fn the_page_shows_lost_updates_and_lock_holders() {
         )
         .await;
     }
+
+    // In each iteration, the two banks without a lock lose one update.
     for _ in 0..2 {
         let deduct = json!({"userId": "unlocked", "amount": 100});
         tokio::join!(
@@ -126,17 +135,21 @@ async fn the_page_shows_lost_updates_and_lock_holders() {
         c.post("/api/deduct", json!({"userId": "locked", "amount": 150}))
             .await;
     }
+
+    // Stall a request while it holds the lock, so that the page has a holder to show.
     let body = r#"{"userId":"locked","amount":50}"#;
     let long = [("x-simulate-delay", "100s")];
     let holding = c.send(Method::POST, "/api/deduct", body, &long);
     tokio::select! {
-        _ = holding => panic!("it was to hold the lock"),
-        () = until("the overview knows the lock", async || {
+        _ = holding => panic!("the request should still be holding the lock"),
+        () = until("the overview shows the lock", async || {
             let (_, overview) = a.get("/api/overview").await;
-            overview["replicas"].as_array().is_some_and(|r| r.len() == 3 && r[2]["locks"]["leases"][0].is_object()
+            overview["replicas"].as_array().is_some_and(|r| r.len() == 3
+                && r[2]["locks"]["leases"][0].is_object()
                 && r[0]["deductions"]["applied"] == 2)
         }) => {}
     }
+
     let (dom, shot) = browse(&a.url, "bank-light", false).await;
     assert!(dom.contains("data-ready=\"true\""), "{dom}");
     let sums = ["balance", "expected", "lost", "count", "modes"].map(|id| text_of(&dom, id));
@@ -145,6 +158,7 @@ async fn the_page_shows_lost_updates_and_lock_holders() {
         rows_of(&dom, "accounts"),
         ["locked 700 700 – 2 0", "unlocked 800 600 +200 4 2"]
     );
+
     let replicas = rows_of(&dom, "replicas");
     assert_eq!(
         replicas,
@@ -154,11 +168,13 @@ async fn the_page_shows_lost_updates_and_lock_holders() {
             "till-3 sidecar on up 2 0"
         ]
     );
+
     let locks = rows_of(&dom, "locks");
     assert_eq!(locks.len(), 1, "{locks:?}");
     let token = &c.get("/api/balance/locked").await.1["lastToken"];
     let held = format!("account/locked till-3 {token} ");
     assert!(locks[0].starts_with(&held), "{locks:?}");
+
     assert_eq!(text_of(&dom, "link"), "live");
     assert!(
         std::fs::metadata(&shot).unwrap().len() > 20_000,
@@ -174,6 +190,7 @@ async fn the_page_shows_lost_updates_and_lock_holders() {
 async fn the_page_loads_nothing_from_other_hosts() {
     let dir = tempfile::tempdir().unwrap();
     let bank = Bank::start(&books(dir.path()), &["--lock-mode", "none"]).await;
+
     for (path, media) in [
         ("/", "text/html"),
         ("/page.css", "text/css"),
@@ -181,6 +198,7 @@ async fn the_page_loads_nothing_from_other_hosts() {
     ] {
         let answer = bank.raw(Method::GET, path, "", &[]).await;
         assert_eq!(answer.status(), 200);
+
         assert!(
             answer.headers()["content-type"]
                 .to_str()
@@ -194,6 +212,7 @@ async fn the_page_loads_nothing_from_other_hosts() {
             policy.contains("default-src 'none'") && !policy.contains("unsafe"),
             "{policy}"
         );
+
         let text = String::from_utf8(answer.body().to_vec()).unwrap();
         let elsewhere = text.replace("http://www.w3.org/2000/svg", "");
         assert!(
@@ -201,6 +220,7 @@ async fn the_page_loads_nothing_from_other_hosts() {
             "{path}"
         );
     }
+
     let html = bank.text("/").await;
     for needed in [
         "lang=\"en\"",
@@ -213,6 +233,7 @@ async fn the_page_loads_nothing_from_other_hosts() {
     ] {
         assert!(html.contains(needed), "{needed} is missing");
     }
+
     let (dom, _) = browse(&bank.url, "bank-empty", false).await;
     assert_eq!(text_of(&dom, "lost"), "0");
     assert!(rows_of(&dom, "accounts").is_empty());

@@ -1,4 +1,4 @@
-//! Tests of the sidecar's client with literal answers.
+//! Tests of the demo's client for the sidecar, mostly against a fake server with canned responses.
 
 use std::time::Duration;
 
@@ -11,7 +11,8 @@ use tokio::task::JoinSet;
 
 use crate::support::{Bank, sidecar, until};
 
-/// A server that returns the next answer on each connection, after `delay`, and closes it. It returns the requests.
+/// A fake sidecar. On each connection it reads one request, waits for a delay, sends the next
+/// canned response, and closes the connection.
 struct Script {
     address: String,
     asked: JoinSet<Vec<String>>,
@@ -21,6 +22,7 @@ impl Script {
     async fn of(delay: Duration, answers: Vec<String>) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = format!("http://{}", listener.local_addr().unwrap());
+
         let mut asked = JoinSet::new();
         asked.spawn(async move {
             let mut requests = Vec::new();
@@ -30,6 +32,7 @@ impl Script {
             }
             requests
         });
+
         Self { address, asked }
     }
 
@@ -37,11 +40,13 @@ impl Script {
         Pawl::new(&self.address, "accounts").unwrap()
     }
 
+    /// Waits until all responses have been sent, and returns the requests that were received.
     async fn asked(mut self) -> Vec<String> {
         self.asked.join_next().await.unwrap().unwrap()
     }
 }
 
+/// Reads one request, sends `response` after `delay`, and closes the socket. Returns the request.
 async fn once(
     mut socket: impl AsyncRead + AsyncWrite + Unpin,
     delay: Duration,
@@ -65,6 +70,7 @@ async fn once(
             break;
         }
     }
+
     tokio::time::sleep(delay).await;
     socket.write_all(answer.as_bytes()).await.unwrap();
     socket.shutdown().await.ok();
@@ -79,8 +85,17 @@ fn http(status: &str, body: &str) -> String {
 }
 
 fn grant(waited_ms: u64, expires_in_ms: u64) -> String {
-    let body = json!({"leaseId": "l1", "policy": "accounts", "key": "account/ann", "fencingToken": 42, "mode": "exclusive",
-                      "ttlMs": 10_000, "expiresInMs": expires_in_ms, "validUntil": "2026-01-01T00:00:00Z", "waitedMs": waited_ms});
+    let body = json!({
+        "leaseId": "l1",
+        "policy": "accounts",
+        "key": "account/ann",
+        "fencingToken": 42,
+        "mode": "exclusive",
+        "ttlMs": 10_000,
+        "expiresInMs": expires_in_ms,
+        "validUntil": "2026-01-01T00:00:00Z",
+        "waitedMs": waited_ms,
+    });
     http("200 OK", &body.to_string())
 }
 
@@ -90,17 +105,23 @@ const KEY: &[&str] = &["account/ann"];
 async fn a_lease_ends_by_the_local_clock_counted_from_before_the_request() {
     let delay = Duration::from_secs(1);
     let script = Script::of(delay, vec![grant(100, 1_250)]).await;
+
     let before = clock::now();
     let lease = script.pawl().acquire(KEY, &Terms::default()).await.unwrap();
+
     assert_eq!(
         (lease.token(), lease.waited),
         (42, Duration::from_millis(100))
     );
+
+    // The deadline is `waitedMs + expiresInMs` after the request was sent. The delay of the
+    // response does not extend it.
     let life = lease.deadline.since(before);
     assert!(
         life >= Duration::from_millis(1_350) && life < Duration::from_secs(2),
         "{life:?}"
     );
+
     tokio::time::sleep(lease.deadline.left()).await;
     assert!(!lease.is_held());
 }
@@ -114,6 +135,7 @@ async fn a_lease_that_expired_before_its_grant_arrives_is_not_held() {
 
 #[tokio::test]
 async fn a_missing_answer_is_not_a_grant() {
+    // The response is missing or truncated.
     for half in [
         "",
         "HTTP/1.1 200 OK\r\ncontent-length: 400\r\n\r\n{\"leaseId\":\"l1\",",
@@ -130,11 +152,15 @@ async fn a_missing_answer_is_not_a_grant() {
             "{half:?}: {refused:?}"
         );
     }
+
+    // The connection is refused.
     let nobody = Pawl::new("http://127.0.0.1:1", "accounts").unwrap();
     assert!(matches!(
         nobody.acquire(KEY, &Terms::default()).await,
         Err(PawlError::Unknown(_))
     ));
+
+    // The response is complete, but it is not a valid grant.
     for strange in [
         "{}",
         "hello",
@@ -162,6 +188,7 @@ async fn a_release_reports_that_the_lock_had_been_lost() {
     let script = Script::of(Duration::ZERO, vec![grant(0, 10_000), lost]).await;
     let pawl = script.pawl();
     let lease = pawl.acquire(KEY, &Terms::default()).await.unwrap();
+
     let told = pawl.release(&lease).await.unwrap_err();
     assert!(
         matches!(&told, PawlError::Lost { reason } if reason == "expired"),
@@ -178,7 +205,9 @@ async fn a_release_without_an_answer_is_repeated_with_the_same_idempotency_key()
     .await;
     let pawl = script.pawl();
     let lease = pawl.acquire(KEY, &Terms::default()).await.unwrap();
+
     pawl.release(&lease).await.unwrap();
+
     let asked = script.asked().await;
     let key = |request: &str| {
         request
@@ -209,11 +238,14 @@ async fn requests_have_the_form_of_the_api() {
         owner: Some("till 1".to_owned()),
         auto_renew: Some(false),
     };
+
     let mut lease = pawl.acquire(KEY, &terms).await.unwrap();
+
     let first = lease.deadline;
     tokio::time::sleep(Duration::from_millis(20)).await;
     pawl.renew(&mut lease).await.unwrap();
     assert!(lease.deadline > first);
+
     let asked = script.asked().await;
     let (head, body) = asked[0].split_once("\r\n\r\n").unwrap();
     assert!(
@@ -234,9 +266,13 @@ async fn the_token_of_the_token_file_is_sent() {
     let file = dir.path().join("token");
     let script = Script::of(Duration::ZERO, vec![grant(0, 9000), grant(0, 9000)]).await;
     let pawl = script.pawl().with_token_file(Some(file.clone()));
+
     pawl.acquire(KEY, &Terms::default()).await.unwrap();
+
+    // The file is read again for each request.
     std::fs::write(&file, "0123abcd\n").unwrap();
     pawl.acquire(KEY, &Terms::default()).await.unwrap();
+
     let asked = script.asked().await;
     assert!(!asked[0].contains("authorization"), "{}", asked[0]);
     assert!(
@@ -258,6 +294,7 @@ async fn a_stream_reports_the_state_of_the_lock() {
     );
     let script = Script::of(Duration::ZERO, vec![answer, held]).await;
     let pawl = script.pawl();
+
     let mut stream = pawl.stream("account/ann", &Terms::default()).await.unwrap();
     let queued = stream.next().await.unwrap();
     assert_eq!(
@@ -270,6 +307,7 @@ async fn a_stream_reports_the_state_of_the_lock() {
     assert_eq!(stream.next().await.unwrap().data["fencingToken"], 7);
     assert_eq!(stream.next().await.unwrap().name, "lost");
     assert_eq!(stream.next().await, None);
+
     let refused = pawl
         .stream("account/ann", &Terms::default())
         .await
@@ -280,7 +318,7 @@ async fn a_stream_reports_the_state_of_the_lock() {
     );
 }
 
-/// The sidecar keeps a place and a stream's lock as long as their connection.
+/// The sidecar keeps a waiter, and the lock of a stream, only while their connection is open.
 #[tokio::test]
 async fn cancelling_an_acquire_or_dropping_a_stream_frees_the_key() {
     let dir = tempfile::tempdir().unwrap();
@@ -291,18 +329,25 @@ async fn cancelling_an_acquire_or_dropping_a_stream_frees_the_key() {
         ..Terms::default()
     };
     let state = async |field: &str| pawl.holder(KEY[0]).await.unwrap()[field].take();
+
     let mut stream = pawl.stream(KEY[0], &terms).await.unwrap();
     assert_eq!(stream.next().await.unwrap().name, "granted");
+
     tokio::select! {
         lease = pawl.acquire(KEY, &terms) => panic!("the key is held: {lease:?}"),
-        () = until("it waits", async || state("waiters").await == 1) => {}
+        () = until("the acquire is queued", async || state("waiters").await == 1) => {}
     }
+
     let cancelled = clock::now();
-    until("its place is gone", async || state("waiters").await == 0).await;
+    until("the waiter is removed", async || {
+        state("waiters").await == 0
+    })
+    .await;
     assert!(
         cancelled.elapsed() < Duration::from_secs(30),
-        "it timed out"
+        "the waiter timed out instead of being cancelled"
     );
+
     drop(stream);
     until("the key is free", async || state("held").await == false).await;
 }
@@ -314,10 +359,12 @@ async fn a_unix_socket_is_supported() {
     let listener = UnixListener::bind(&path).unwrap();
     let pawl = Pawl::new(&format!("unix:{}", path.display()), "accounts").unwrap();
     let terms = Terms::default();
+
     let (lease, request) = tokio::join!(pawl.acquire(KEY, &terms), async {
         let (socket, _) = listener.accept().await.unwrap();
         once(socket, Duration::ZERO, &grant(0, 1000)).await
     });
+
     assert_eq!(lease.unwrap().token(), 42);
     assert!(request.contains("host: localhost\r\n"), "{request}");
 }
@@ -357,6 +404,7 @@ async fn the_bank_maps_the_sidecars_refusals_to_its_own_problems() {
         let dir = tempfile::tempdir().unwrap();
         let (sidecar, _serving) = always(answer.clone()).await;
         let bank = Bank::start_with_sidecar(dir.path(), &sidecar).await;
+
         let told = bank
             .raw(
                 hyper::Method::POST,
@@ -365,6 +413,7 @@ async fn the_bank_maps_the_sidecars_refusals_to_its_own_problems() {
                 &[],
             )
             .await;
+
         let problem: serde_json::Value = serde_json::from_slice(told.body()).unwrap();
         assert_eq!(
             (told.status().as_u16(), problem["code"].as_str()),
@@ -386,10 +435,12 @@ async fn the_bank_maps_the_sidecars_refusals_to_its_own_problems() {
     }
 }
 
-/// A server that returns the same answer to every request, including those for the replica's report.
+/// Starts a fake sidecar that sends the same response to every request, including those that the
+/// bank sends for its status report.
 async fn always(answer: String) -> (String, JoinSet<()>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = format!("http://{}", listener.local_addr().unwrap());
+
     let mut serving = JoinSet::new();
     serving.spawn(async move {
         let mut connections = JoinSet::new();
@@ -399,5 +450,6 @@ async fn always(answer: String) -> (String, JoinSet<()>) {
             connections.spawn(async move { once(socket, Duration::ZERO, &answer).await });
         }
     });
+
     (address, serving)
 }

@@ -1,4 +1,4 @@
-//! A Postgres server for a test.
+//! Runs a temporary Postgres server for a test.
 
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
@@ -10,7 +10,7 @@ use crate::support::{Running, free_port, until};
 
 const BIN: &str = "/usr/lib/postgresql/15/bin";
 
-/// A running server. It is ended and its files are deleted when it is dropped.
+/// A running Postgres server. Dropping it stops the server and deletes its files.
 pub(crate) struct Server {
     process: Running,
     port: u16,
@@ -18,22 +18,27 @@ pub(crate) struct Server {
 }
 
 impl Server {
-    /// Starts a server on a free port of the loopback interface.
+    /// Starts a server on a free loopback port.
     pub(crate) async fn start() -> Self {
         Self::start_with(new_cluster(), "").await
     }
 
-    /// Starts a server that accepts only TLS connections. Also returns the file with its certificate.
+    /// Starts a server that accepts only TLS connections. Also returns the path of its self-signed
+    /// certificate.
     pub(crate) async fn start_tls() -> (Self, PathBuf) {
         let dir = new_cluster();
+
         let made = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).unwrap();
-        let (certificate, key) = (dir.path().join("server.crt"), dir.path().join("server.key"));
+        let certificate = dir.path().join("server.crt");
+        let key = dir.path().join("server.key");
         std::fs::write(&certificate, made.cert.pem()).unwrap();
         std::fs::write(&key, made.signing_key.serialize_pem()).unwrap();
         std::fs::set_permissions(&key, std::fs::Permissions::from_mode(0o600)).unwrap();
+
         let hba = "hostssl all all 127.0.0.1/32 trust\nhostnossl all all 127.0.0.1/32 reject\n";
         std::fs::write(dir.path().join("data/pg_hba.conf"), hba).unwrap();
         give_to_postgres(&[&key]);
+
         let options = format!(
             "-c ssl=on -c ssl_cert_file={} -c ssl_key_file={}",
             certificate.display(),
@@ -49,16 +54,19 @@ impl Server {
             "-D {} -p {port} -c listen_addresses=127.0.0.1 -c unix_socket_directories= -c fsync=off {options}",
             data.display()
         );
+
         let mut command = as_postgres("postgres");
         command.args(options.split_whitespace());
         command.stdout(Stdio::null()).stderr(Stdio::null());
         let process = Running(command.spawn().unwrap());
+
         until("Postgres is ready", async || {
             let mut probe = as_postgres("pg_isready");
             probe.args(format!("-q -h 127.0.0.1 -p {port} -U bank -d postgres").split(' '));
             probe.status().unwrap().success()
         })
         .await;
+
         Self {
             process,
             port,
@@ -66,7 +74,7 @@ impl Server {
         }
     }
 
-    /// The server's URL; `mode` is its `sslmode`.
+    /// Returns the server's URL with the given `sslmode`.
     pub(crate) fn url(&self, mode: &str) -> String {
         format!(
             "postgres://bank@127.0.0.1:{}/postgres?sslmode={mode}",
@@ -77,8 +85,9 @@ impl Server {
 
 impl Drop for Server {
     fn drop(&mut self) {
-        // SIGINT ends all sessions and shuts the server down; SIGKILL would leave its child processes running.
-        // `setpriv` executes the server, so both have the same process id.
+        // SIGINT terminates all sessions and shuts the server down, whereas SIGKILL would leave its
+        // child processes running. `setpriv` replaces itself with the server, so the child's
+        // process id is the server's.
         let pid = i32::try_from(self.process.0.id())
             .ok()
             .and_then(Pid::from_raw);
@@ -87,16 +96,18 @@ impl Drop for Server {
     }
 }
 
-/// A new cluster in a temporary directory.
+/// Runs `initdb` in a new temporary directory.
 fn new_cluster() -> tempfile::TempDir {
     assert!(
         Path::new(BIN).join("initdb").exists(),
         "this test needs Postgres: apt-get install -y --no-install-recommends postgresql"
     );
+
     let dir = tempfile::tempdir().unwrap();
     let data = dir.path().join("data");
     std::fs::create_dir(&data).unwrap();
     give_to_postgres(&[dir.path(), &data]);
+
     let options = format!(
         "-D {} -U bank --auth=trust --no-sync -E UTF8 --locale=C",
         data.display()
@@ -108,10 +119,12 @@ fn new_cluster() -> tempfile::TempDir {
         "{}",
         String::from_utf8_lossy(&made.stderr)
     );
+
     dir
 }
 
-/// The server refuses to run as root, and must access its files as another user.
+/// Makes the user `postgres` the owner of `paths` if this process is root. The server refuses to
+/// run as root, so it accesses its files as that user.
 fn give_to_postgres(paths: &[&Path]) {
     if geteuid().is_root() {
         let given = Command::new("chown").arg("postgres").args(paths).status();
@@ -119,12 +132,14 @@ fn give_to_postgres(paths: &[&Path]) {
     }
 }
 
-/// A program of the package, run as the user `postgres` if this process is root.
+/// Builds a command for one of the Postgres programs, which runs as the user `postgres` if this
+/// process is root.
 fn as_postgres(program: &str) -> Command {
     let path = Path::new(BIN).join(program);
     if !geteuid().is_root() {
         return Command::new(path);
     }
+
     let mut command = Command::new("setpriv");
     command
         .args([

@@ -1,4 +1,5 @@
-//! Tests of the race: its results, its verdict on a lock that does not exclude, and its children.
+//! Tests of `pawl-demo race`: its results, its detection of a broken lock, and the cleanup of its
+//! child processes.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -11,17 +12,18 @@ use serde_json::{Value, json};
 
 use crate::support::{IN_MEMORY, Running, demo, free_port, output, script, sidecar_program, until};
 
-/// The race, with its results in `out`.
+/// Builds a `pawl-demo race` command that writes its results to `out`.
 fn race(out: &Path, arguments: &[&str]) -> Command {
     let mut command = demo(&["race", "--out", out.to_str().unwrap()]);
     command.args(arguments);
     command
 }
 
-/// Runs the race, and returns its exit code, its output and `race.json`.
+/// Runs the race, and returns its exit code, its output and the contents of `race.json`.
 async fn play(out: &Path, arguments: &[&str]) -> (Option<i32>, String, Value) {
     let ended = output(race(out, arguments)).await;
     let printed = String::from_utf8([ended.stderr, ended.stdout].concat()).unwrap();
+
     let json = std::fs::read_to_string(out.join("race.json"));
     let json = json.unwrap_or_else(|e| panic!("{e}\n{printed}"));
     let json = serde_json::from_str(&json).unwrap();
@@ -32,6 +34,7 @@ async fn play(out: &Path, arguments: &[&str]) -> (Option<i32>, String, Value) {
 async fn only_the_unlocked_mode_loses_money() {
     let out = tempfile::tempdir().unwrap();
     let (code, printed, report) = play(out.path(), &[]).await;
+
     assert_eq!(code, Some(0), "{printed}");
     the_form_is_the_contracts_and_described(&report);
     let verdict = json!([report["backend"], report["passed"], report["failures"]]);
@@ -48,17 +51,21 @@ async fn only_the_unlocked_mode_loses_money() {
         let expected = if row["replicas"] == 2 { 800 } else { 0 };
         assert!(!is_locked || row["expected"] == expected, "{row}");
     }
+
     let svg = std::fs::read_to_string(out.path().join("race.svg")).unwrap();
     assert!(svg.contains("memory: passed"), "{svg}");
     let bars = ["bad", "good"].map(|class| svg.matches(&format!(r#"class="{class}"/>"#)).count());
     assert_eq!(bars, [2, 6], "{svg}");
+
     the_readme_shows_what_is_printed(&printed);
 }
 
-/// Compares the screen in the project's README with the real one, except for numbers and the width of gaps.
+/// Asserts that the sample output in the project's README matches the real output, ignoring numbers
+/// and spacing.
 fn the_readme_shows_what_is_printed(printed: &str) {
     let words = |line: &str| line.replace(|c: char| c.is_ascii_digit() || " .-".contains(c), "");
     let printed: Vec<String> = printed.lines().map(words).collect();
+
     let readme = include_str!("../../../README.md");
     let (_, screen) = readme.split_once("$ make race\n").unwrap();
     for line in screen.lines().take_while(|line| *line != "```") {
@@ -66,6 +73,8 @@ fn the_readme_shows_what_is_printed(printed: &str) {
     }
 }
 
+/// Asserts that a row of `race.json` has exactly the expected fields, and that the demo's README
+/// documents every field of the file.
 fn the_form_is_the_contracts_and_described(json: &serde_json::Value) {
     let row: Vec<&String> = json["acts"]["race"][0]
         .as_object()
@@ -83,6 +92,7 @@ fn the_form_is_the_contracts_and_described(json: &serde_json::Value) {
         "replicas",
     ];
     assert_eq!(row, of_the_contract);
+
     let readme = include_str!("../../README.md");
     for field in fields(json).iter().filter(|field| *field != "acts") {
         let is_told = readme.contains(&format!("`{field}`"))
@@ -92,7 +102,7 @@ fn the_form_is_the_contracts_and_described(json: &serde_json::Value) {
     }
 }
 
-/// The names of all fields in a JSON value.
+/// Returns the names of all fields in a JSON value, at any depth.
 fn fields(value: &serde_json::Value) -> BTreeSet<String> {
     match value {
         serde_json::Value::Object(object) => {
@@ -107,19 +117,25 @@ fn fields(value: &serde_json::Value) -> BTreeSet<String> {
 #[tokio::test]
 async fn a_lock_that_does_not_exclude_fails_the_race_and_its_mode_is_named() {
     let dir = tempfile::tempdir().unwrap();
-    // The race starts a sidecar for each replica, and the script makes each one keep its locks in its own memory.
+    // The race starts a sidecar for each replica. This wrapper replaces the policy, so that each
+    // sidecar keeps its locks in its own memory and excludes nobody else.
     let text = format!(
         "[ \"$1\" = --check ] && echo '{IN_MEMORY}' > \"$2/policy.json\"; exec '{}' \"$@\"",
         sidecar_program().display()
     );
     let sidecar = script(dir.path(), &text);
+
     let arguments = ["--backend", "redis://unused", "--sidecar-bin", &sidecar];
     let arguments = [&arguments[..], &["--replicas", "3", "--think", "100ms"]].concat();
     let (code, printed, report) = play(dir.path(), &arguments).await;
+
     assert_eq!((code, &report["passed"]), (Some(1), &json!(false)));
-    let (_, failures) = printed.split_once("FAILED").expect("the table's verdict");
-    // Fencing protects the money by refusing writes that the lock should have prevented, so the fault shows in one of
-    // two ways.
+    let (_, failures) = printed
+        .split_once("FAILED")
+        .expect("the output reports a failure");
+
+    // The broken lock can show up in two ways: as concurrent holders, or as stale writes that
+    // fencing rejected to protect the money.
     let is_named = failures.contains("the lock at once") || failures.contains("stale");
     assert!(failures.contains("mode sidecar, ") && is_named, "{printed}");
     assert!(
@@ -132,18 +148,21 @@ async fn a_lock_that_does_not_exclude_fails_the_race_and_its_mode_is_named() {
 async fn no_child_outlives_the_race() {
     for signal in [Signal::INT, Signal::KILL] {
         let out = tempfile::tempdir().unwrap();
-        // The pause keeps the first banks running until the signal.
+        // The long think time keeps the first round's banks running until the signal arrives.
         let mut race = Running(race(out.path(), &["--think", "1m"]).spawn().unwrap());
         let log = out.path().join("logs/bank-none-10.log");
         until("the banks are open", async || {
             std::fs::read_to_string(&log).is_ok_and(|l| l.contains("open"))
         })
         .await;
+
         let children = children_of(race.0.id());
         assert_eq!(children.len(), 11, "one sidecar and ten banks");
+
         race.signal(signal);
         let status = race.ended().await;
         assert!(!status.success());
+
         until("all children are gone", async || {
             children.iter().all(|pid| !is_running(*pid))
         })
@@ -157,6 +176,7 @@ async fn serve_leaves_the_page_up_with_an_account_that_loses_and_one_that_does_n
     let address = format!("127.0.0.1:{}", free_port());
     let arguments = ["--replicas", "2", &format!("--serve={address}")];
     let mut race = Running(race(out.path(), &arguments).spawn().unwrap());
+
     let page = Client::new(&format!("http://{address}")).unwrap();
     let account = async |name: &str| {
         let answer = page
@@ -165,21 +185,24 @@ async fn serve_leaves_the_page_up_with_an_account_that_loses_and_one_that_does_n
             .ok()?;
         serde_json::from_slice::<serde_json::Value>(answer.body()).ok()
     };
+
     until(
-        "the unlocked account has lost something, and the locked one was spent from",
+        "the unlocked account has lost updates, and the locked one has deductions",
         async || {
-            let (unlocked, locked) = (account("unlocked").await, account("locked").await);
+            let unlocked = account("unlocked").await;
+            let locked = account("locked").await;
             unlocked.is_some_and(|a| a["lostUpdates"].as_i64() > Some(2))
                 && locked.is_some_and(|a| a["deductions"].as_i64() > Some(6))
         },
     )
     .await;
     assert_eq!(account("locked").await.unwrap()["lostUpdates"], 0);
+
     race.signal(Signal::INT);
     assert_eq!(race.ended().await.code(), Some(0), "the race had passed");
     assert!(
         page.get("/livez", Duration::from_secs(1)).await.is_err(),
-        "the page is gone"
+        "the page is no longer served"
     );
 }
 
@@ -190,11 +213,12 @@ pub(crate) fn children_of(parent: u32) -> Vec<i32> {
         .collect()
 }
 
+/// Returns whether a process exists and is not a zombie.
 pub(crate) fn is_running(pid: i32) -> bool {
     stat(pid).is_some_and(|(state, _)| state != "Z")
 }
 
-/// State and parent of a process.
+/// Reads the state and the parent's id of a process from `/proc`.
 fn stat(pid: i32) -> Option<(String, u32)> {
     let text = std::fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
     let mut fields = text.rsplit_once(')')?.1.split_whitespace();

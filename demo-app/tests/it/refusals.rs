@@ -1,4 +1,4 @@
-//! A table of invalid requests, each with the expected problem.
+//! Tests that the bank rejects each kind of invalid request with the right problem document.
 
 use hyper::Method;
 
@@ -14,6 +14,7 @@ async fn invalid_requests_are_refused_with_the_reason() {
         r#"{{"userId":"ann","amount":1,"x":"{}"}}"#,
         "x".repeat(9000)
     );
+
     for (method, path, body, header, status, code) in [
         (Method::POST, "/api/deduct", "{", json, 400, "malformed"),
         (Method::POST, "/api/deduct", "[]", json, 422, "invalid"),
@@ -145,6 +146,7 @@ async fn invalid_requests_are_refused_with_the_reason() {
     ] {
         let answer = bank.raw(method.clone(), path, body, &[header]).await;
         let problem: serde_json::Value = serde_json::from_slice(answer.body()).unwrap();
+
         let told = (
             answer.status().as_u16(),
             problem["code"].as_str(),

@@ -1,4 +1,4 @@
-//! Tests of the store's guarantees, the same for SQLite and Postgres.
+//! Tests of the store's guarantees. The same checks run on SQLite and on Postgres.
 
 use std::path::Path;
 use std::time::Duration;
@@ -11,6 +11,7 @@ use crate::fences;
 use crate::postgres::Server;
 use crate::support::books;
 
+/// A writer that checks neither tokens nor versions.
 const PLAIN: Writer<'_> = Writer {
     replica: "test",
     mode: "none",
@@ -18,6 +19,7 @@ const PLAIN: Writer<'_> = Writer {
     compares_versions: false,
 };
 
+/// A writer whose change is rejected if a row has been modified since it was read.
 const UNCHANGED: Writer<'_> = Writer {
     compares_versions: true,
     ..PLAIN
@@ -31,6 +33,7 @@ async fn open(url: &str, ca_file: Option<&Path>) -> Result<Store, StoreError> {
     Store::open(url, &options).await
 }
 
+/// Applies a change in a transaction of its own.
 pub(crate) async fn apply(
     store: &Store,
     change: Change,
@@ -85,7 +88,7 @@ pub(crate) async fn read_order(store: &Store, id: &str) -> Order {
     store.read(&rows).await.unwrap().order.unwrap()
 }
 
-/// The amounts of an account's entries in the ledger, in ascending order.
+/// Returns the amounts of an account's ledger entries, in ascending order.
 pub(crate) async fn ledger(store: &Store, user: &str) -> Vec<Value> {
     let sql = "SELECT * FROM ledger WHERE user_id = $1 ORDER BY amount";
     let entries: Vec<Value> = store.select(sql, json!([user])).await.unwrap();
@@ -95,7 +98,7 @@ pub(crate) async fn ledger(store: &Store, user: &str) -> Vec<Value> {
         .collect()
 }
 
-/// Runs all checks on a store.
+/// Runs all checks in order. `store` and `second` are separate handles to the same empty database.
 async fn all(store: &Store, second: &Store) {
     assert_eq!(store.totals().await.unwrap(), Totals::default());
     lost_updates_are_counted_exactly(store, second).await;
@@ -119,15 +122,18 @@ async fn lost_updates_are_counted_exactly(store: &Store, second: &Store) {
         expected,
         lost_updates,
     };
+
     let opened = store.open_account("lost", 1000).await.unwrap();
     assert_eq!(sums(&opened), (1000, 1000, 0, 0));
-    // Three writers read the same values. The last write wins, so two are lost. A fourth one reads the current values,
-    // and its write is not lost.
+
+    // Three writers start from the same read. The last write wins, so two updates are lost.
     for amount in [100, 50, 7] {
         apply(second, take(&opened, amount), PLAIN).await.unwrap();
     }
     let now = read(store, "lost").await;
     assert_eq!(sums(&now), (993, 843, 2, 3));
+
+    // A fourth writer reads the current values, so its update is not lost.
     apply(store, take(&now, 3), PLAIN).await.unwrap();
     assert_eq!(sums(&read(second, "lost").await), (990, 840, 2, 4));
     assert_eq!(ledger(store, "lost").await, [3, 7, 50, 100]);
@@ -137,12 +143,17 @@ async fn lost_updates_are_counted_exactly(store: &Store, second: &Store) {
     assert_eq!(sums(&again), (5, 5, 0, 0));
     assert!(ledger(store, "lost").await.is_empty());
     let after = store.totals().await.unwrap();
-    assert_eq!(after, totals(5.0, 5.0, 2.0), "a counter never goes back");
+    assert_eq!(
+        after,
+        totals(5.0, 5.0, 2.0),
+        "the lost-update counter never decreases"
+    );
 }
 
 async fn missing_rows_get_their_defaults(store: &Store) {
     let rows = [Row::Account("new".into()), Row::Order("new".into())];
     store.add_missing(&rows).await.unwrap();
+
     assert_eq!(read(store, "new").await.balance, 1000);
     assert_eq!(
         json!(read_order(store, "new").await),
@@ -153,9 +164,11 @@ async fn missing_rows_get_their_defaults(store: &Store) {
 async fn an_orders_version_shows_a_write_that_was_destroyed(store: &Store) {
     store.create_order(&order("versions", 1)).await.unwrap();
     let read = read_order(store, "versions").await;
+
     for _ in 0..2 {
         apply(store, set(&read, "completed"), PLAIN).await.unwrap();
     }
+
     assert_eq!(read_order(store, "versions").await.version, 2);
 }
 
@@ -164,6 +177,7 @@ async fn a_write_is_refused_when_somebody_else_wrote(store: &Store) {
     apply(store, take(&read_by_both, 1), UNCHANGED)
         .await
         .unwrap();
+
     let second = apply(store, take(&read_by_both, 1), UNCHANGED).await;
     assert!(matches!(second, Err(StoreError::Changed)), "{second:?}");
     let now = read(store, "version").await;
@@ -173,6 +187,7 @@ async fn a_write_is_refused_when_somebody_else_wrote(store: &Store) {
 async fn opening_again_refuses_what_was_read_before(store: &Store) {
     let before = store.open_account("epoch", 100).await.unwrap();
     store.open_account("epoch", 500).await.unwrap();
+
     let late = apply(store, take(&before, 1), PLAIN).await;
     assert!(matches!(late, Err(StoreError::Changed)), "{late:?}");
     assert_eq!(read(store, "epoch").await.balance, 500);
@@ -184,12 +199,15 @@ async fn a_payment_is_whole_or_not_at_all(store: &Store) {
     assert!(!store.create_order(&order("pay", 20)).await.unwrap());
     let order = read_order(store, "pay").await;
     assert_eq!((order.amount, order.status.as_str()), (10, "pending"));
+
     apply(store, pay(&account, &order), UNCHANGED)
         .await
         .unwrap();
     let account = read(store, "pay").await;
     assert_eq!(account.balance, 90);
-    // The account is current and is written first; the order has changed.
+
+    // The account is up to date and is written first. The order is stale, so the write to the
+    // account must be rolled back.
     let again = apply(store, pay(&account, &order), UNCHANGED).await;
     assert!(matches!(again, Err(StoreError::Changed)), "{again:?}");
     let account = read(store, "pay").await;
@@ -202,10 +220,13 @@ async fn a_locked_row_keeps_others_out(store: &Store, second: &Store) {
     store.open_account("row", 100).await.unwrap();
     store.create_order(&order("row", 10)).await.unwrap();
     let rows = [Row::Account("row".into()), Row::Order("row".into())];
+
     let first = store.begin().await.unwrap();
     let held = first.lock(&rows).await.unwrap();
     assert_eq!(held.order.unwrap().amount, 10);
-    let (pause, began) = (Duration::from_millis(150), clock::now());
+
+    let pause = Duration::from_millis(150);
+    let began = clock::now();
     let write = async {
         tokio::time::sleep(pause).await;
         first
@@ -217,10 +238,14 @@ async fn a_locked_row_keeps_others_out(store: &Store, second: &Store) {
         let other = second.begin().await.unwrap();
         let seen = other.lock(&rows[..1]).await.unwrap().account.unwrap();
         assert!(began.elapsed() >= pause);
-        assert_eq!(seen.balance, 70, "it reads what the first one wrote");
+        assert_eq!(
+            seen.balance, 70,
+            "the second transaction sees the write of the first"
+        );
         other.apply(&take(&seen, 20), PLAIN).await.unwrap();
     };
     tokio::join!(write, wait);
+
     let now = read(store, "row").await;
     assert_eq!((now.balance, now.lost_updates()), (50, 0));
 }
@@ -231,9 +256,11 @@ async fn a_lock_that_is_dropped_wrote_nothing(store: &Store, second: &Store) {
         let transaction = store.begin().await.unwrap();
         transaction.lock(&account_row("drop")).await.unwrap()
     };
+
     lock(store).await;
     let again = tokio::time::timeout(Duration::from_secs(5), lock(second)).await;
     assert_eq!(again.unwrap().account.unwrap().balance, 100);
+
     store.open_account("drop", 50).await.unwrap();
     assert_eq!(read(second, "drop").await.balance, 50);
 }
@@ -244,12 +271,15 @@ async fn sums_do_not_overflow(store: &Store) {
         balance: i64::MIN,
         ..opened.clone()
     };
+
     for change in [take(&opened, i64::MAX), take(&low, 1)] {
         let refused = apply(store, change, PLAIN).await;
         assert!(matches!(refused, Err(StoreError::Overflow)), "{refused:?}");
     }
+
     store.totals().await.unwrap();
-    // In a different millisecond than the accounts before, because the newest account is checked below.
+    // Reopen the account in a later millisecond than all others, because the next check expects it
+    // to be the newest.
     tokio::time::sleep(Duration::from_millis(2)).await;
     store.open_account("much", 0).await.unwrap();
 }
@@ -259,16 +289,20 @@ async fn reports_come_and_go(store: &Store, second: &Store) {
     second.announce("a", &json!(2)).await.unwrap();
     store.announce("b", &json!(3)).await.unwrap();
     assert_eq!(second.reports(20_000).await.unwrap(), [2, 3]);
+
     store.withdraw("a").await.unwrap();
     assert_eq!(second.reports(20_000).await.unwrap(), [3]);
+
     tokio::time::sleep(Duration::from_millis(20)).await;
     assert!(store.reports(5).await.unwrap().is_empty(), "too old");
+
     let newest = store.newest_accounts(2).await.unwrap();
     assert_eq!(newest.len(), 2);
     assert_eq!(newest[0].user_id, "much", "{newest:?}");
 }
 
-/// Opens a new store twelve times at once, as replicas do, and runs all checks on two of them.
+/// Opens a new database from twelve stores at once, as replicas do at startup, and runs all checks
+/// with two of them.
 async fn keeps_the_books(url: &str) {
     let opening = (0..12).map(|_| open(url, None));
     let stores = futures::future::try_join_all(opening).await.unwrap();
@@ -293,6 +327,7 @@ async fn postgres_is_reached_by_tls_only_when_its_certificate_is_trusted() {
     let trusted = Some(certificate.as_path());
     let store = open(&server.url("require"), trusted).await.unwrap();
     assert_eq!(store.open_account("tls", 5).await.unwrap().balance, 5);
+
     for (mode, ca_file) in [("require", None), ("prefer", None), ("disable", trusted)] {
         let error = open(&server.url(mode), ca_file).await.err().unwrap();
         assert!(
@@ -310,6 +345,7 @@ async fn a_bank_and_a_race_run_on_postgres() {
     let mut command =
         crate::support::demo(&["race", "--replicas", "3", "--store", &server.url("disable")]);
     command.args(["--out", out.to_str().unwrap()]);
+
     let played = crate::support::output(command).await;
     let shown = String::from_utf8_lossy(&played.stdout);
     assert!(
@@ -339,6 +375,7 @@ async fn an_unavailable_store_is_reported_without_its_password() {
             other => panic!("{url}: {other}"),
         }
     }
+
     let missing = Some(Path::new("/nowhere/none.pem"));
     let error = open("postgres://ann@127.0.0.1:1/bank", missing).await.err();
     assert!(matches!(error, Some(StoreError::CaFile(_))), "{error:?}");

@@ -1,4 +1,4 @@
-//! Starts the demo's programs and sends them requests.
+//! Helpers that start the demo's processes and send requests to them.
 
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output, Stdio};
@@ -13,14 +13,15 @@ use pawl_demo::http::Client;
 use pawl_demo::supervisor::ports::free_address;
 use serde_json::Value;
 
+/// The timeout for a request, or for a condition to become true. It allows for a busy machine.
 pub(crate) const LIMIT: Duration = Duration::from_mins(1);
 
-/// A free port of the loopback interface.
+/// Returns a free port on the loopback interface.
 pub(crate) fn free_port() -> u16 {
     free_address().unwrap().port()
 }
 
-/// `pawl-demo` with arguments, and without related environment variables.
+/// Builds a `pawl-demo` command that does not inherit the variables which configure the demo.
 pub(crate) fn demo(arguments: &[&str]) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_pawl-demo"));
     command.args(arguments).stdin(Stdio::null());
@@ -41,23 +42,23 @@ pub(crate) fn demo(arguments: &[&str]) -> Command {
     command
 }
 
-/// A child that is killed when the test ends in any way.
+/// Kills a child process when dropped, so that it does not outlive a failed test.
 pub(crate) struct Running(pub(crate) Child);
 
 impl Running {
-    /// Waits until it ends.
+    /// Waits for the process to exit, and panics after [`TIMEOUT`].
     pub(crate) async fn ended(&mut self) -> std::process::ExitStatus {
         let asked = clock::now();
         loop {
             if let Some(status) = self.0.try_wait().unwrap() {
                 return status;
             }
-            assert!(asked.elapsed() < LIMIT, "it did not end");
+            assert!(asked.elapsed() < LIMIT, "the process did not exit");
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     }
 
-    /// Waits until it ends, without a timeout.
+    /// Waits for the process to exit, however long that takes.
     pub(crate) async fn ended_at_last(&mut self) -> std::process::ExitStatus {
         loop {
             if let Some(status) = self.0.try_wait().unwrap() {
@@ -80,11 +81,11 @@ impl Drop for Running {
     }
 }
 
-/// A policy with the backend `memory`.
+/// A policy named `accounts` that uses the `memory` backend.
 pub(crate) const IN_MEMORY: &str = r#"{"apiVersion": "pawl.dev/v1alpha1", "kind": "LockPolicy", "metadata": {"name": "accounts"},
     "spec": {"backend": {"memory": {}}, "lease": {"maxTtl": "1m"}, "acquire": {"maxWait": "1m"}}}"#;
 
-/// The sidecar's program.
+/// Returns the path of `pawl-sidecar`, which must have been built next to `pawl-demo`.
 pub(crate) fn sidecar_program() -> PathBuf {
     let program = Path::new(env!("CARGO_BIN_EXE_pawl-demo")).with_file_name("pawl-sidecar");
     assert!(
@@ -95,37 +96,43 @@ pub(crate) fn sidecar_program() -> PathBuf {
     program
 }
 
-/// Starts a sidecar with the policy [`IN_MEMORY`], and returns its address.
+/// Starts a sidecar with [`MEMORY_POLICY`] and waits until it is ready. Returns its URL and its
+/// process.
 pub(crate) async fn sidecar(dir: &Path) -> (String, Running) {
     let policies = dir.join("policies");
     std::fs::create_dir(&policies).unwrap();
     std::fs::write(policies.join("accounts.json"), IN_MEMORY).unwrap();
+
     let [listen, admin] = [(); 2].map(|()| free_address().unwrap().to_string());
     let mut command = Command::new(sidecar_program());
     command.args(["--listen", &listen, "--admin", &admin]);
     command.arg("--policies").arg(policies);
     let process = Running(command.stderr(Stdio::null()).spawn().unwrap());
+
     let admin = Client::new(&format!("http://{admin}")).unwrap();
     until("the sidecar is ready", async || {
         let answer = admin.get("/readyz", LIMIT).await;
         answer.is_ok_and(|answer| answer.status().is_success())
     })
     .await;
+
     (format!("http://{listen}"), process)
 }
 
-/// Writes a shell script, and returns its path.
+/// Writes an executable shell script into `dir`, and returns its path.
 pub(crate) fn script(dir: &Path, text: &str) -> String {
     let path = dir.join("script");
-    // Written by another process: a child of a concurrent test could inherit the open file, which cannot be executed then.
+    // A separate process writes the file. If this process did, a child of a concurrent test could
+    // inherit the open descriptor, and executing the script would fail with `ETXTBSY`.
     let write = r#"printf '#!/bin/sh\n%s\n' "$1" > "$0" && chmod +x "$0""#;
     let mut command = Command::new("sh");
     command.args(["-c", write]).arg(&path).arg(text);
     assert!(command.status().unwrap().success());
+
     path.display().to_string()
 }
 
-/// A running bank.
+/// A running `pawl-demo bank`, with a client for its API.
 pub(crate) struct Bank {
     pub(crate) process: Running,
     pub(crate) client: Client,
@@ -133,13 +140,14 @@ pub(crate) struct Bank {
 }
 
 impl Bank {
-    /// Starts a bank on a store and waits until it is ready.
+    /// Starts a bank that uses the given store, and waits until it is ready.
     pub(crate) async fn start(store: &str, options: &[&str]) -> Self {
         let log = tempfile::NamedTempFile::new().unwrap();
         Self::start_logged(store, options, log.path()).await
     }
 
-    /// Starts a bank that locks with this sidecar, and opens the account `ann` with 100.
+    /// Starts a bank that takes its locks from `sidecar`, and opens the account `ann` with a
+    /// balance of 100.
     pub(crate) async fn start_with_sidecar(dir: &Path, sidecar: &str) -> Self {
         let options = [
             "--sidecar",
@@ -150,17 +158,18 @@ impl Bank {
             "0s",
         ];
         let bank = Self::start(&books(dir), &options).await;
+
         let account = serde_json::json!({"userId": "ann", "balance": 100});
         bank.post("/api/balance/init", account).await;
         bank
     }
 
-    /// The same, with its log in a file.
+    /// Like [`Self::start`], but writes the bank's log to the file `log`.
     pub(crate) async fn start_logged(store: &str, options: &[&str], log: &Path) -> Self {
         Self::launch(store, options, &[], log).await
     }
 
-    /// Starts a bank with environment variables instead of options.
+    /// Starts a bank that is configured by environment variables instead of flags.
     pub(crate) async fn start_with_variables(store: &str, variables: &[(&str, &str)]) -> Self {
         let log = tempfile::NamedTempFile::new().unwrap();
         Self::launch(store, &[], variables, log.path()).await
@@ -176,6 +185,7 @@ impl Bank {
             .stdout(Stdio::null())
             .stderr(std::fs::File::create(log).unwrap());
         let mut process = Running(command.spawn().unwrap());
+
         let client = Client::new(&url).unwrap();
         let asked = clock::now();
         while client
@@ -187,11 +197,12 @@ impl Bank {
         {
             if let Some(status) = process.0.try_wait().unwrap() {
                 let words = std::fs::read_to_string(log).unwrap();
-                panic!("the bank ended with {status}: {words}");
+                panic!("the bank exited with {status}: {words}");
             }
             assert!(asked.elapsed() < LIMIT, "the bank was not ready");
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
+
         Self {
             process,
             client,
@@ -207,6 +218,7 @@ impl Bank {
         self.send(Method::POST, path, &body.to_string(), &[]).await
     }
 
+    /// Sends a request, and returns the status and the JSON body of the response.
     pub(crate) async fn send(
         &self,
         method: Method,
@@ -217,6 +229,7 @@ impl Bank {
         read(&self.raw(method, path, body, headers).await)
     }
 
+    /// Sends a request, and returns the unparsed response.
     pub(crate) async fn raw(
         &self,
         method: Method,
@@ -224,12 +237,13 @@ impl Bank {
         body: &str,
         headers: &[(&'static str, &str)],
     ) -> Response<Bytes> {
-        // Without the demo's client, which sends only valid JSON.
+        // Bypass the demo's client, which can only send valid JSON.
         let uri = format!("{}{path}", self.url);
         let mut head = Request::builder().method(method).uri(uri);
         for (name, value) in headers {
             head = head.header(*name, *value);
         }
+
         let client = legacy::Client::builder(TokioExecutor::new()).build_http();
         let answer = client.request(head.body(body.to_owned()).unwrap());
         let answer = tokio::time::timeout(LIMIT, answer).await.unwrap().unwrap();
@@ -242,6 +256,7 @@ impl Bank {
     }
 }
 
+/// Returns a response's status and JSON body. A body that is not JSON becomes `null`.
 fn read(answer: &Response<Bytes>) -> (u16, Value) {
     (
         answer.status().as_u16(),
@@ -249,16 +264,16 @@ fn read(answer: &Response<Bytes>) -> (u16, Value) {
     )
 }
 
-/// Waits until `condition` holds.
+/// Polls `condition` until it is true. Panics with `description` after [`TIMEOUT`].
 pub(crate) async fn until(what: &str, mut condition: impl AsyncFnMut() -> bool) {
     let asked = clock::now();
     while !condition().await {
-        assert!(asked.elapsed() < LIMIT, "in vain: {what}");
+        assert!(asked.elapsed() < LIMIT, "timed out waiting until: {what}");
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
 }
 
-/// Runs a command to its end, for at most five times [`LIMIT`].
+/// Runs a command to completion and captures its output. Panics after five times [`TIMEOUT`].
 pub(crate) async fn output(command: Command) -> Output {
     let mut command = tokio::process::Command::from(command);
     command
@@ -266,13 +281,14 @@ pub(crate) async fn output(command: Command) -> Output {
         .stderr(Stdio::piped())
         .kill_on_drop(true);
     let child = command.spawn().unwrap();
+
     tokio::time::timeout(LIMIT * 5, child.wait_with_output())
         .await
-        .expect("it did not end")
+        .expect("the command exits in time")
         .unwrap()
 }
 
-/// The store's path in a directory.
+/// Returns the path of the SQLite database in `dir`, for use as `--store`.
 pub(crate) fn books(dir: &Path) -> String {
     dir.join("bank.db").display().to_string()
 }

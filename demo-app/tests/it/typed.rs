@@ -1,5 +1,5 @@
-//! Sends the requests of the demos as people type them: bodies that `curl -d` declares as a form, ids as numbers, and
-//! missing fields.
+//! Sends the demos' requests the way people type them into `curl`: JSON bodies with a form content
+//! type, ids as numbers, and omitted fields.
 
 use std::path::Path;
 
@@ -9,7 +9,7 @@ use serde_json::Value;
 
 use crate::support::{Bank, books, sidecar, until};
 
-/// The media type that `curl -d` declares for every body.
+/// The content type that `curl -d` sends by default.
 const FORM: (&str, &str) = ("content-type", "application/x-www-form-urlencoded");
 
 async fn curl(bank: &Bank, method: Method, path: &str, body: &str) -> (u16, Value) {
@@ -20,13 +20,14 @@ async fn post(bank: &Bank, path: &str, body: &str) -> (u16, Value) {
     curl(bank, Method::POST, path, body).await
 }
 
+/// Updates order 123 with a fencing token that the caller supplies.
 async fn fenced(bank: &Bank, token: &str, body: &str) -> (u16, Value) {
     let headers = [FORM, ("x-fence-token", token)];
     bank.send(Method::POST, "/api/orders/123", body, &headers)
         .await
 }
 
-/// Two banks with the same store in every lock mode, and the sidecar, if the mode uses one.
+/// Starts two banks that share a store, and a sidecar if the lock mode needs one.
 async fn two(dir: &Path, mode: &str, think: &str) -> ([Bank; 2], Option<crate::support::Running>) {
     let mut options = vec!["--lock-mode", mode, "--think", think, "--lock-wait", "30s"];
     let sidecar = match mode {
@@ -36,6 +37,7 @@ async fn two(dir: &Path, mode: &str, think: &str) -> ([Bank; 2], Option<crate::s
     if let Some((url, _)) = &sidecar {
         options.extend(["--sidecar", url]);
     }
+
     let books = books(dir);
     let banks = [
         Bank::start(&books, &options).await,
@@ -48,9 +50,11 @@ async fn two(dir: &Path, mode: &str, think: &str) -> ([Bank; 2], Option<crate::s
 async fn requests_are_accepted_as_people_type_them() {
     let dir = tempfile::tempdir().unwrap();
     let bank = Bank::start(&books(dir.path()), &["--think", "0s"]).await;
+
     assert_eq!(bank.get("/api/balance").await.1["balance"], 1000);
     assert_eq!(bank.get("/api/balance/7").await.1["balance"], 1000);
     assert_eq!(bank.get("/api/orders/123").await.1["version"], 1);
+
     for (path, body, status, field, value) in [
         (
             "/api/balance/init",
@@ -115,6 +119,7 @@ async fn requests_are_accepted_as_people_type_them() {
         );
     }
     assert_eq!(bank.get("/api/balance/1").await.1["balance"], 700);
+
     let (status, problem) = post(&bank, "/api/payment", r#"{"amount":1,"user":2}"#).await;
     assert_eq!(status, 422);
     let detail = problem["detail"].as_str().unwrap();
@@ -129,12 +134,14 @@ async fn a_callers_token_is_compared_in_every_mode_and_only_with_other_callers()
     for mode in ["none", "sidecar", "row", "optimistic"] {
         let dir = tempfile::tempdir().unwrap();
         let (banks, _sidecar) = two(dir.path(), mode, "0s").await;
-        // Leaves one of the bank's own tokens, if the mode has one.
+
+        // This write stores one of the bank's own tokens, if the mode uses any.
         let path = "/api/orders/123";
         assert_eq!(
             post(&banks[0], path, r#"{"status":"processing"}"#).await.0,
             200
         );
+
         for round in 0..2 {
             let done = fenced(&banks[0], "2", r#"{"status":"completed"}"#).await;
             assert_eq!(done.0, 200, "{mode}, {round}: {}", done.1);
@@ -145,6 +152,7 @@ async fn a_callers_token_is_compared_in_every_mode_and_only_with_other_callers()
                 "{mode}"
             );
         }
+
         assert_eq!(banks[1].get(path).await.1["status"], "completed", "{mode}");
     }
 }
@@ -154,16 +162,20 @@ async fn five_changes_at_once_are_five_versions_under_each_lock_and_fewer_withou
     for mode in ["none", "sidecar", "row", "optimistic"] {
         let dir = tempfile::tempdir().unwrap();
         let (banks, _sidecar) = two(dir.path(), mode, "100ms").await;
+
         let path = "/api/orders/123";
         let body = r#"{"status":"completed"}"#;
         let changes = (0..5).map(|i| curl(&banks[i % 2], Method::PATCH, path, body));
         let answers = join_all(changes).await;
+
         assert!(
             answers.iter().all(|(status, _)| *status == 200),
             "{mode}: {answers:?}"
         );
+
         let version = banks[0].get(path).await.1["version"].as_i64().unwrap();
         assert_eq!(version == 6, mode != "none", "{mode}: {version}");
+
         let tries = answers
             .iter()
             .filter_map(|(_, receipt)| receipt["tries"].as_i64());
@@ -175,16 +187,16 @@ async fn five_changes_at_once_are_five_versions_under_each_lock_and_fewer_withou
     }
 }
 
-/// Demo 4: the lease of a slow request expires within a second, another request takes the lock, and the slow one writes
-/// late. Returns its answer, and the order's status afterwards.
+/// Runs demo 4 of `docs/demos.md`: a slow request's lease expires within a second, another request
+/// acquires the lock, and the slow request writes late. Returns the slow request's response and the
+/// order's final status.
 async fn write_late(options: &[&str]) -> ((u16, Value), Value) {
     let dir = tempfile::tempdir().unwrap();
     let (sidecar, _process) = sidecar(dir.path()).await;
     let options = [&["--sidecar", &sidecar], options].concat();
-    let (slow, quick) = (
-        Bank::start(&books(dir.path()), &options).await,
-        Bank::start(&books(dir.path()), &options).await,
-    );
+    let slow = Bank::start(&books(dir.path()), &options).await;
+    let quick = Bank::start(&books(dir.path()), &options).await;
+
     let headers = [FORM, ("x-simulate-delay", "4000")];
     let late = slow.send(
         Method::POST,
@@ -193,12 +205,13 @@ async fn write_late(options: &[&str]) -> ((u16, Value), Value) {
         &headers,
     );
     let (late, done) = tokio::join!(late, async {
-        until("it is stopped", async || {
+        until("the request is stalled", async || {
             slow.get("/api/status").await.1["delayed"] == 1
         })
         .await;
         post(&quick, "/api/order/123", r#"{"status":"completed"}"#).await
     });
+
     assert_eq!(done.0, 200, "{}", done.1);
     (late, quick.get("/api/orders/123").await.1["status"].take())
 }
@@ -218,11 +231,12 @@ async fn without_fencing_a_late_write_is_applied_and_the_release_reports_the_los
     assert_eq!(order, "processing");
 }
 
-/// The store assigns the tokens if there is no lock.
+/// Without a lock, the store generates the tokens.
 #[tokio::test]
 async fn fenced_tokens_work_without_a_lock() {
     let dir = tempfile::tempdir().unwrap();
     let bank = Bank::start(&books(dir.path()), &["--use-fenced-tokens"]).await;
+
     let headers = [FORM, ("x-simulate-delay", "1000")];
     let late = bank.send(
         Method::POST,
@@ -231,12 +245,13 @@ async fn fenced_tokens_work_without_a_lock() {
         &headers,
     );
     let (late, done) = tokio::join!(late, async {
-        until("it is stopped", async || {
+        until("the request is stalled", async || {
             bank.get("/api/status").await.1["delayed"] == 1
         })
         .await;
         post(&bank, "/api/order/1", r#"{"status":"completed"}"#).await
     });
+
     assert_eq!((late.1["code"].as_str(), done.0), (Some("stale"), 200));
 }
 
@@ -252,6 +267,7 @@ async fn variables_switch_fenced_tokens_on_and_off() {
         let mut variables = vec![("LOCK_MODE", mode)];
         variables.extend(switch.map(|switch| ("USE_FENCED_TOKENS", switch)));
         let bank = Bank::start_with_variables(&books(dir.path()), &variables).await;
+
         let status = bank.get("/api/status").await.1;
         assert_eq!(status["fencing"], is_on, "{variables:?}");
     }
@@ -264,7 +280,9 @@ async fn the_log_has_the_lock_mode_and_each_read_and_write() {
     let bank =
         Bank::start_logged(&books(dir.path()), &["--think", "0s", "--name", "a"], &log).await;
     assert_eq!(bank.get("/api/status").await.1["mode"], "none");
+
     post(&bank, "/api/payment", r#"{"amount":100}"#).await;
+
     let log = std::fs::read_to_string(log).unwrap();
     for line in [
         "nothing keeps two payments apart: set USE_REDIS_LOCK=true, PAWL_URL or LOCK_MODE",

@@ -1,5 +1,7 @@
-//! TLS to Postgres with rustls and ring. The server's certificate is always verified. The URL's `sslmode` selects
-//! whether TLS is used: `disable`, `prefer` (the default) or `require`.
+//! TLS for Postgres connections, using rustls and ring.
+//!
+//! The URL's `sslmode` selects whether TLS is used: `disable`, `prefer` (the default) or `require`.
+//! Whenever it is used, the server's certificate is verified.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -11,27 +13,29 @@ use tokio_postgres_rustls::MakeRustlsConnect;
 
 use crate::store::StoreError;
 
-/// A connector that trusts the certificates in `ca_file`, or the system's.
+/// Creates a connector that trusts the certificates in `ca_file`, or the system's certificates if
+/// it is `None`.
 pub(super) fn connector(ca_file: Option<&Path>) -> Result<MakeRustlsConnect, StoreError> {
     let mut roots = RootCertStore::empty();
     if let Some(path) = ca_file {
-        let wrong =
+        let ca_error =
             |e: &dyn std::fmt::Display| StoreError::CaFile(format!("{}: {e}", path.display()));
-        for certificate in CertificateDer::pem_file_iter(path).map_err(|e| wrong(&e))? {
+        for certificate in CertificateDer::pem_file_iter(path).map_err(|e| ca_error(&e))? {
             roots
-                .add(certificate.map_err(|e| wrong(&e))?)
-                .map_err(|e| wrong(&e))?;
+                .add(certificate.map_err(|e| ca_error(&e))?)
+                .map_err(|e| ca_error(&e))?;
         }
         if roots.is_empty() {
-            return Err(wrong(&"it contains no certificate"));
+            return Err(ca_error(&"it contains no certificate"));
         }
     } else {
         roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
         if roots.is_empty() {
-            // The image has no file but the program.
+            // The container image contains only the executable, so fall back to the built-in roots.
             roots.extend(webpki_roots::TLS_SERVER_ROOTS.iter().cloned());
         }
     }
+
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let config = ClientConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()
