@@ -1,4 +1,4 @@
-//! The lean client of the sidecar's API: HTTP/1.1 on one connection.
+//! A minimal client for the sidecar's API, which speaks HTTP/1.1 on one connection.
 
 use std::io::Write as _;
 
@@ -13,11 +13,11 @@ use crate::{
 #[derive(Debug)]
 pub(crate) struct Caller {
     wire: Wire,
+    /// A buffer that is reused for each request.
     request: Vec<u8>,
 }
 
 impl Caller {
-    /// Connects.
     pub(crate) async fn open(address: &Address) -> Result<Self, Error> {
         Ok(Self {
             wire: Wire::open(address).await?,
@@ -35,7 +35,8 @@ impl Caller {
         self.post(path, body, Lease::read).await
     }
 
-    /// Sends a request, and returns what `read` finds in the body of the response. `body` is JSON or empty.
+    /// Sends a POST request, and returns what `parse` extracts from the response body. `body` is
+    /// JSON or empty.
     pub(crate) async fn post<T>(
         &mut self,
         path: &str,
@@ -52,6 +53,7 @@ impl Caller {
             )?;
         }
         write!(self.request, "\r\n{body}")?;
+
         let answer = self.wire.ask(&self.request, |answer| {
             let Some(body) = response(answer, 200)? else {
                 return Ok(None);
@@ -62,20 +64,22 @@ impl Caller {
         answer.await
     }
 
-    /// Releases a lease.
+    /// Releases the lease with this id.
     pub(crate) async fn release(&mut self, lease: &str) -> Result<(), Error> {
         self.request.clear();
         write!(
             self.request,
             "DELETE /v1/leases/{lease} HTTP/1.1\r\nhost: localhost\r\n\r\n"
         )?;
+
         self.wire
             .ask(&self.request, |answer| Ok(response(answer, 204)?.map(drop)))
             .await
     }
 }
 
-/// The body of a response; `None` while it is incomplete.
+/// Returns the body of the response in `received`, or `None` while the response is incomplete.
+/// Fails if the status is not `expected`.
 fn response(answer: &[u8], expected: u16) -> Result<Option<&[u8]>, Error> {
     let mut headers = [httparse::EMPTY_HEADER; 32];
     let mut head = httparse::Response::new(&mut headers);
@@ -85,6 +89,7 @@ fn response(answer: &[u8], expected: u16) -> Result<Option<&[u8]>, Error> {
     if head.code != Some(expected) {
         return Err(String::from_utf8_lossy(answer).into());
     }
+
     let length = head
         .headers
         .iter()
@@ -107,6 +112,7 @@ mod tests {
             assert_eq!(response(&answer[..end], 200).unwrap(), None, "{end}");
         }
         assert_eq!(response(answer, 200).unwrap(), Some(&b"ab"[..]));
+
         let empty = b"HTTP/1.1 204 No Content\r\n\r\n";
         assert!(response(empty, 204).unwrap().is_some());
         assert!(response(answer, 204).is_err());

@@ -1,6 +1,6 @@
-//! The instructions and allocations of a cycle in user space, counted by callgrind.
+//! Counts the user-space instructions and allocations of a cycle with callgrind.
 //!
-//! Callgrind executes each instruction of the program, so the count hardly depends on the machine and its load.
+//! Callgrind emulates every instruction, so the counts barely depend on the machine or its load.
 
 use std::{
     ffi::OsString,
@@ -22,7 +22,7 @@ use tempfile::TempDir;
 
 use crate::{Error, caller::Caller, cases::redis_spec, cycles::Cycles, peers::run};
 
-/// The functions of the C library that the program allocates with.
+/// The C library functions whose calls count as allocations.
 const ALLOCATORS: [&str; 4] = ["malloc", "calloc", "realloc", "posix_memalign"];
 
 /// The costs of one cycle.
@@ -32,15 +32,16 @@ pub(crate) struct Cost {
     pub(crate) allocations: f64,
 }
 
-/// A process that runs in callgrind.
+/// Collects profiles from a process that runs under callgrind.
 pub(crate) struct Profiler<'a> {
     folder: &'a Path,
     pid: i32,
+    /// The number of dumps so far, which callgrind appends to the file name.
     dumps: u32,
 }
 
 impl<'a> Profiler<'a> {
-    /// For a process that was started with the [`arguments`] of this folder.
+    /// Creates a profiler for a process that was started with [`valgrind_arguments`] for `dir`.
     pub(crate) const fn new(folder: &'a Path, pid: i32) -> Self {
         Self {
             folder,
@@ -49,20 +50,22 @@ impl<'a> Profiler<'a> {
         }
     }
 
-    /// The costs of each of the `cycles` in `work`. Copies the profile to `keep`, for `callgrind_annotate`.
+    /// Runs `work`, which performs `cycles` cycles, and returns the cost per cycle. Copies the
+    /// profile to `profile_path`, for use with `callgrind_annotate`.
     pub(crate) async fn count(
         &mut self,
         cycles: u32,
         keep: &Path,
         work: impl Future<Output = Result<(), Error>>,
     ) -> Result<Cost, Error> {
+        // The first dump resets the counters.
         self.dump()?;
         work.await?;
         fs::copy(self.dump()?, keep)?;
         parse(&fs::read_to_string(keep)?, cycles)
     }
 
-    /// Returns the file with the costs since the dump before.
+    /// Dumps the costs since the previous dump, and returns the path of the file.
     fn dump(&mut self) -> Result<PathBuf, Error> {
         run(Command::new("callgrind_control").args(["-d", &self.pid.to_string()]))?;
         self.dumps += 1;
@@ -72,13 +75,14 @@ impl<'a> Profiler<'a> {
     }
 }
 
-/// The arguments of valgrind, for profiles in `folder`.
+/// Returns the arguments that make valgrind write callgrind profiles to `dir`.
 pub(crate) fn arguments(folder: &Path) -> [String; 3] {
     let output = format!("--callgrind-out-file={}/callgrind.%p", folder.display());
     ["--tool=callgrind", "--compress-strings=no", &output].map(str::to_owned)
 }
 
-/// The sidecar's costs of a cycle with a fresh key, and with the same key. The profiles are kept in `out`.
+/// Measures the sidecar's cost per cycle, first with fresh keys and then with one repeated key. The
+/// profiles are saved in `out`.
 pub(crate) async fn of_sidecar(
     redis: &RedisServer,
     cycles: u32,
@@ -89,21 +93,25 @@ pub(crate) async fn of_sidecar(
     let sidecar = Sidecar::start_in(&environment, "sidecar", &redis_spec(redis.port())).await;
     let mut caller = Caller::of(&sidecar).await?;
     let mut profiler = Profiler::new(folder.path(), sidecar.id());
+
     let mut costs = [Cost::default(); 2];
     let kinds = [
         ("fresh.callgrind", None),
         ("same.callgrind", Some("instructions")),
     ];
     for (cost, (file, key)) in costs.iter_mut().zip(kinds) {
+        // Warm up before counting.
         caller.run(cycles / 5, key).await?;
         *cost = profiler
             .count(cycles, &out.join(file), caller.run(cycles, key))
             .await?;
     }
+
     Ok(costs)
 }
 
-/// A program that runs the sidecar of this build in callgrind, by [`exec`].
+/// Writes a script that runs this build's sidecar under callgrind through [`exec`], and returns its
+/// path.
 fn wrapper(folder: &Path) -> Result<PathBuf, Error> {
     let this = std::env::current_exe()?;
     let script = format!(
@@ -111,28 +119,32 @@ fn wrapper(folder: &Path) -> Result<PathBuf, Error> {
         this.display(),
         folder.display()
     );
+
     let path = folder.join("sidecar");
     fs::write(&path, script)?;
     fs::set_permissions(&path, fs::Permissions::from_mode(0o755))?;
     Ok(path)
 }
 
-/// Replaces this process by callgrind with a sidecar in it.
+/// Replaces this process with callgrind running a sidecar.
 ///
-/// rustix asks the kernel for the auxiliary vector (`PR_GET_AUXV`), and finds the address of the vDSO there. Valgrind has
-/// removed it, and the program would crash. A filter makes the call fail, as on older kernels, and rustix reads the
-/// vector that valgrind has prepared.
+/// rustix gets the auxiliary vector from the kernel (`PR_GET_AUXV`) and reads the vDSO's address
+/// from it. Valgrind has unmapped the vDSO, so the sidecar would crash. A seccomp filter makes the
+/// call fail, as it does on older kernels, and rustix then falls back to the vector that valgrind
+/// has prepared.
 ///
 /// # Errors
-/// If the filter is refused or valgrind is missing. Does not return otherwise.
+/// Fails if the filter is rejected or valgrind is missing. On success it does not return.
 pub fn exec(folder: &Path, flags: &[OsString]) -> Result<(), Error> {
     const PR_GET_AUXV: u64 = 0x4155_5856;
+
     let first = SeccompCondition::new(0, ArgLen::Dword, Operator::Eq, PR_GET_AUXV)?;
     let rules = [(libc::SYS_prctl, vec![SeccompRule::new(vec![first])?])];
     let refuse = SeccompAction::Errno(libc::EINVAL.cast_unsigned());
     let architecture = std::env::consts::ARCH.try_into()?;
     let filter = SeccompFilter::new(rules.into(), SeccompAction::Allow, refuse, architecture)?;
     apply_filter(&BpfProgram::try_from(filter)?)?;
+
     let error = Command::new("valgrind")
         .args(arguments(folder))
         .arg(std::env::current_exe()?.with_file_name("pawl-sidecar"))
@@ -141,7 +153,8 @@ pub fn exec(folder: &Path, flags: &[OsString]) -> Result<(), Error> {
     Err(format!("valgrind: {error}").into())
 }
 
-/// Reads the format of `callgrind_annotate`: `totals: N`, and `calls=N POSITION` after `cfn=NAME`.
+/// Parses a callgrind profile. `totals: N` is the number of instructions, and `calls=N POSITION`
+/// after `cfn=NAME` counts the calls to the function `NAME`.
 fn parse(profile: &str, cycles: u32) -> Result<Cost, Error> {
     let mut cost = Cost::default();
     let mut is_allocator = false;
@@ -155,6 +168,7 @@ fn parse(profile: &str, cycles: u32) -> Result<Cost, Error> {
             cost.allocations += calls.parse::<f64>()?;
         }
     }
+
     if cost.instructions == 0.0 {
         return Err("the profile of callgrind has no instructions".into());
     }

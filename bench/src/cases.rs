@@ -1,4 +1,5 @@
-//! The cases. Each one starts its own servers, and measures some rows of the [table](crate::table).
+//! The benchmark cases. Each starts its own servers and measures some rows of the
+//! [table](crate::table).
 
 mod fleet;
 mod handover;
@@ -14,24 +15,24 @@ use serde_json::{Value, json};
 
 use crate::{Error, bench::Bench};
 
-/// A case.
+/// A group of measurements that can be selected on the command line.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, clap::ValueEnum)]
 pub enum Case {
-    /// One connection to Redis, near and far, and the hand-over, against redsync.
+    /// One connection to Redis, local and with added latency, and the handover, against redsync.
     Redis,
     /// 64 connections and 10,000 keys on Redis, with one sidecar and with four, against redsync.
     Fleet,
-    /// One connection to Postgres, and the hand-over, against advisory locks by hand.
+    /// One connection to Postgres, and the handover, against hand-written advisory locks.
     Postgres,
-    /// One connection to etcd, against the package `concurrency` of its Go client.
+    /// One connection to etcd, against the `concurrency` package of its Go client.
     Etcd,
     /// One connection to ZooKeeper, against Curator.
     Zookeeper,
-    /// The cost of 10,000 held locks for each server.
+    /// The load that 10,000 held locks put on each kind of server.
     Held,
-    /// The instructions of Redis and of the sidecar.
+    /// The instructions that Redis and the sidecar execute.
     Instructions,
-    /// The memory of a sidecar, the time until it is ready, and the size of its program.
+    /// A sidecar's memory use, startup time and binary size.
     Memory,
 }
 
@@ -51,17 +52,17 @@ impl Case {
     }
 }
 
-/// The policy for a backend.
+/// Returns a policy spec for `backend`.
 pub(crate) fn spec(backend: Value) -> Value {
     json!({ "backend": backend, "keys": { "maxHeld": 100_000 } })
 }
 
-/// The policy for a Redis at this port.
+/// Returns a policy spec for the local Redis on `port`.
 pub(crate) fn redis_spec(port: u16) -> Value {
     spec(json!({ "redis": { "url": format!("redis://127.0.0.1:{port}") } }))
 }
 
-/// The scripts that clients have sent to the server so far.
+/// Returns how many script commands the server has received so far.
 pub(crate) fn scripts(redis: &RedisServer) -> u64 {
     let commands = [
         "evalsha",

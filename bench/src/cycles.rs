@@ -1,4 +1,5 @@
-//! Clients that acquire and release one lock after another, and the comparison of two of them.
+//! Runs cycles (an acquire and its release) back to back, and compares two clients' times per
+//! cycle.
 
 use std::{
     sync::atomic::{AtomicU32, Ordering},
@@ -12,11 +13,12 @@ use crate::{Error, bench::Bench, by_hand::ByHand, caller::Caller, peers::Peer};
 
 /// A client that runs cycles.
 pub(crate) trait Cycles {
-    /// Runs `cycles` cycles, all with `key`, or each with a fresh key. Fails if a lock is held or was lost.
+    /// Runs `cycles` cycles, all on `key`, or each on a fresh key if `key` is `None`. Fails if a
+    /// lock is already held or was lost.
     async fn run(&mut self, cycles: u32, key: Option<&str>) -> Result<(), Error>;
 }
 
-/// The next key that no client has used.
+/// Returns a key that this process has not used before.
 fn fresh() -> String {
     static NEXT: AtomicU32 = AtomicU32::new(0);
     format!("fresh/{}", NEXT.fetch_add(1, Ordering::Relaxed))
@@ -26,6 +28,7 @@ impl Cycles for Caller {
     async fn run(&mut self, cycles: u32, key: Option<&str>) -> Result<(), Error> {
         let same = key.map(Sidecar::lock);
         let mut last = 0;
+
         for _ in 0..cycles {
             let path = same.clone().unwrap_or_else(|| Sidecar::lock(&fresh()));
             let lease = self.acquire(&path, "").await?;
@@ -55,7 +58,7 @@ impl Cycles for Peer {
     }
 }
 
-/// Measures the rows `PREFIX-cold` and `PREFIX-repeated`.
+/// Measures the rows `<prefix>-cold` (fresh keys) and `<prefix>-repeated` (the same key).
 pub(crate) async fn against(
     bench: &mut Bench,
     prefix: &str,
@@ -64,7 +67,9 @@ pub(crate) async fn against(
     theirs: &mut impl Cycles,
 ) -> Result<(), Error> {
     compare(bench, &format!("{prefix}-cold"), None, ours, name, theirs).await?;
-    // Each row has its own key, because the sidecar of an earlier row may retain that one.
+
+    // Each row uses its own key, because the sidecar of an earlier row may still retain that row's
+    // key.
     compare(
         bench,
         &format!("{prefix}-repeated"),
@@ -76,7 +81,7 @@ pub(crate) async fn against(
     .await
 }
 
-/// Compares the time of a cycle.
+/// Compares the two clients' times per cycle, and records the ratio in `row`.
 pub(crate) async fn compare(
     bench: &mut Bench,
     row: &str,
@@ -85,7 +90,9 @@ pub(crate) async fn compare(
     name: &str,
     theirs: &mut impl Cycles,
 ) -> Result<(), Error> {
-    let (round, batch) = (bench.effort.round, bench.effort.cycles / 10);
+    let round = bench.effort.round;
+    let batch = bench.effort.cycles / 10;
+
     let reference = (name, async || micros(theirs, key, round, batch).await);
     bench
         .compare(
@@ -97,7 +104,8 @@ pub(crate) async fn compare(
         .await
 }
 
-/// The mean time of a cycle in one round. Cycles run in batches, because another program needs an exchange for each command.
+/// Runs one round, and returns the mean time per cycle in µs. Cycles run in batches, because each
+/// command to an external client costs a round trip over its pipes.
 async fn micros(
     client: &mut impl Cycles,
     key: Option<&str>,
@@ -105,7 +113,9 @@ async fn micros(
     batch: u32,
 ) -> Result<f64, Error> {
     let clock = Clock::system();
-    let (start, mut cycles) = (clock.now(), 0);
+    let start = clock.now();
+    let mut cycles = 0;
+
     loop {
         client.run(batch, key).await?;
         cycles += batch;

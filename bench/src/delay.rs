@@ -1,4 +1,5 @@
-//! A TCP relay that adds latency and does not limit the throughput: each piece of data arrives later by the same time.
+//! A TCP relay that adds latency without limiting throughput, by delaying every chunk of data by
+//! the same time.
 
 use std::{
     net::{Ipv4Addr, SocketAddr},
@@ -18,29 +19,32 @@ use tokio::{
 
 use crate::{Error, timer::Timer};
 
-/// The number of pieces that may be on their way in one direction.
+/// The maximum number of chunks in flight in each direction.
 const PIECES: usize = 4096;
 
-/// The latency of both directions together.
+/// The added latency of both directions together.
 const ROUND_TRIP: Duration = Duration::from_millis(1);
 
-/// Starts the relay in a process of its own, and returns its address.
+/// Starts the relay in a child process, and returns its address and the process.
 pub(crate) async fn start(server: SocketAddr) -> Result<(SocketAddr, Child), Error> {
     let mut process = Command::new(std::env::current_exe()?)
         .args(["delay", &server.to_string()])
         .stdout(Stdio::piped())
         .kill_on_drop(true)
         .spawn()?;
+
     let output = process.stdout.take().ok_or("the relay has no output")?;
     let mut line = String::new();
     BufReader::new(output).read_line(&mut line).await?;
     Ok((line.trim().parse()?, process))
 }
 
-/// Relays connections to `server` until the process ends. Prints the address that it listens on.
+/// Prints the address that it listens on, and then relays connections to `server` until the process
+/// is killed.
 pub async fn serve(server: SocketAddr) -> Result<(), Error> {
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await?;
     println!("{}", listener.local_addr()?);
+
     let mut connections = JoinSet::new();
     loop {
         let (caller, _) = listener.accept().await?;
@@ -56,6 +60,7 @@ async fn relay(caller: TcpStream, server: SocketAddr, delay: Duration) -> Result
     let server = TcpStream::connect(server).await?;
     caller.set_nodelay(true)?;
     server.set_nodelay(true)?;
+
     let (from_caller, to_caller) = caller.into_split();
     let (from_server, to_server) = server.into_split();
     tokio::try_join!(
@@ -65,6 +70,7 @@ async fn relay(caller: TcpStream, server: SocketAddr, delay: Duration) -> Result
     Ok(())
 }
 
+/// Copies data in one direction, writing each chunk `delay` after it was read.
 async fn forward(
     mut from: OwnedReadHalf,
     mut to: OwnedWriteHalf,
@@ -72,6 +78,7 @@ async fn forward(
 ) -> Result<(), Error> {
     let clock = Clock::system();
     let (sender, mut pieces) = mpsc::channel::<(Instant, Vec<u8>)>(PIECES);
+
     let read = async {
         loop {
             let mut piece = Vec::with_capacity(16 * 1024);
@@ -83,6 +90,7 @@ async fn forward(
             sender.send((due, piece)).await?;
         }
     };
+
     let write = async {
         let timer = Timer::default();
         while let Some((due, piece)) = pieces.recv().await {
@@ -92,6 +100,7 @@ async fn forward(
         to.shutdown().await?;
         Ok::<_, Error>(())
     };
+
     tokio::try_join!(read, write)?;
     Ok(())
 }

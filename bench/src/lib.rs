@@ -1,9 +1,12 @@
-//! Benchmarks of Pawl against other lock clients, in one run on one machine.
+//! Benchmarks that compare Pawl with other lock clients, in one run on one machine.
 //!
-//! Absolute times mean little on a shared machine. So each time is a ratio to a reference that is measured alternately
-//! with it, and costs that can be counted (commands at the server, instructions, resident bytes) are counted.
+//! Absolute times mean little on a shared machine. Each time is therefore reported as a ratio to a
+//! reference client, and the two are measured in alternating rounds. Costs that can be counted
+//! (server commands, instructions, resident bytes) are counted instead. The unit of work is a
+//! *cycle*: one acquire and its release.
 //!
-//! [`table`] has the rows with their bounds, and each of the [`cases`] measures some of them. [`quick`] has the counts that CI checks.
+//! [`table`] defines the result rows and their targets, and each of the [`cases`] measures some of
+//! those rows. [`quick`] measures the counts that CI checks.
 
 pub mod bench;
 mod by_hand;
@@ -20,5 +23,5 @@ pub mod table;
 mod timer;
 mod wire;
 
-/// The error of a benchmark. It is printed, and ends its case.
+/// Any error in a benchmark. It aborts the current case and is printed.
 pub type Error = Box<dyn std::error::Error + Send + Sync>;

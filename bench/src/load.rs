@@ -1,4 +1,4 @@
-//! Many connections that lock keys of one set at the same time.
+//! Generates load from many connections that concurrently lock keys from the same set.
 
 use std::{
     cell::Cell,
@@ -16,21 +16,24 @@ use crate::{Error, caller::Caller};
 
 pub(crate) const CONNECTIONS: usize = 64;
 const KEYS: usize = 10_000;
-/// The number of keys that are drawn. Each connection starts at another place, and begins again after the last.
+
+/// The length of the key sequence. Each connection starts at a different offset, and wraps around
+/// at the end.
 const DRAWN: usize = 1 << 16;
 
 /// The order in which keys are locked, which is the same for every client.
 pub(crate) struct Keys {
     drawn: Vec<usize>,
-    /// A file with one number in each line, for programs in other languages.
+    /// A file with one key number per line, for the clients in other languages.
     pub(crate) file: PathBuf,
 }
 
 impl Keys {
-    /// Draws keys uniformly, and writes their file into `folder`.
+    /// Draws a uniformly random sequence of keys, and writes it to a file in `dir`.
     pub(crate) fn draw(folder: &Path) -> Result<Self, Error> {
         let mut random = rand::rngs::StdRng::seed_from_u64(18);
         let drawn: Vec<usize> = (0..DRAWN).map(|_| random.random_range(0..KEYS)).collect();
+
         let file = folder.join("keys");
         let lines: Vec<String> = drawn.iter().map(usize::to_string).collect();
         fs::write(&file, lines.join("\n"))?;
@@ -46,7 +49,7 @@ pub(crate) struct Fleet {
 }
 
 impl Fleet {
-    /// Opens the connections, in turn to these sidecars.
+    /// Opens the connections, distributing them round-robin over `sidecars`.
     pub(crate) async fn open(sidecars: &[Sidecar]) -> Result<Self, Error> {
         let connections = sidecars.iter().cycle().take(CONNECTIONS).map(Caller::of);
         Ok(Self {
@@ -55,11 +58,14 @@ impl Fleet {
         })
     }
 
-    /// Runs one round, and returns its cycles per second. Fails if the fencing tokens of a key do not climb.
+    /// Runs one round, and returns the cycles per second. Fails if a key's fencing tokens do not
+    /// increase.
     pub(crate) async fn load(&mut self, keys: &Keys, round: Duration) -> Result<f64, Error> {
-        let (clock, tokens) = (Clock::system(), &self.tokens);
+        let clock = Clock::system();
+        let tokens = &self.tokens;
         let end = clock.now().saturating_add(round);
         let prefix = Sidecar::lock("load/");
+
         let work = self
             .connections
             .iter_mut()
@@ -81,6 +87,7 @@ impl Fleet {
                             format!("the fencing token {} follows {before}", lease.token).into(),
                         );
                     }
+
                     caller.release(&lease.id).await?;
                     if clock.now() >= end {
                         break;
@@ -89,6 +96,7 @@ impl Fleet {
                 }
                 Ok::<u32, Error>(cycles)
             });
+
         let cycles: u32 = try_join_all(work).await?.iter().sum();
         Ok(f64::from(cycles) / round.as_secs_f64())
     }

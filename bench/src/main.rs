@@ -1,4 +1,4 @@
-//! `pawl-bench`: runs the benchmarks, and publishes their results.
+//! `pawl-bench`: runs the benchmarks and publishes their results.
 
 use std::{
     ffi::OsString,
@@ -21,16 +21,17 @@ use pawl_kit::clock::Clock;
 
 /// Measures Pawl against other lock clients, in one run on one machine.
 ///
-/// Adds the results to those of earlier runs in bench.json. A missed bound is a result. Exits with 1 if a case could not run.
+/// Merges the results with those of earlier runs in bench.json. Exits with 1 if a case could not
+/// run. A missed bound is reported, but is not a failure.
 #[derive(Parser)]
 #[command(version)]
 struct Arguments {
     #[command(subcommand)]
     role: Option<Role>,
-    /// The cases to run; all if none is named.
+    /// The cases to run. Runs all of them by default.
     #[arg(value_enum)]
     cases: Vec<Case>,
-    /// Only shows that the cases run: tiny counts, and results that are not published.
+    /// Only checks that the cases run, with tiny counts. The results are not published.
     #[arg(long)]
     trial: bool,
     /// The directory for the results.
@@ -40,18 +41,20 @@ struct Arguments {
 
 #[derive(Subcommand)]
 enum Role {
-    /// Puts the results into docs/performance.md and docs/development/measurements.md. Rows without a new result keep their figures.
+    /// Writes the results into docs/performance.md and docs/development/measurements.md. Rows
+    /// without a new result keep their figures.
     Publish {
-        /// The directory with the pages.
+        /// The documentation directory.
         #[arg(long, default_value = "docs")]
         docs: PathBuf,
     },
-    /// Counts commands, system calls, instructions, allocations and bytes. Exits with 1 if one is above its limit.
+    /// Counts commands, system calls, instructions, allocations and bytes. Exits with 1 if a count
+    /// exceeds its limit.
     Quick,
     /// Runs a relay that adds a millisecond to each round trip.
     #[command(hide = true)]
     Delay { server: SocketAddr },
-    /// Runs a sidecar in callgrind.
+    /// Runs a sidecar under callgrind.
     #[command(hide = true)]
     Callgrind {
         folder: PathBuf,
@@ -79,6 +82,7 @@ fn with_causes(error: &dyn std::error::Error) -> String {
     }
 }
 
+/// Runs the selected command, and returns whether it succeeded.
 async fn run(arguments: Arguments) -> Result<bool, Error> {
     let Arguments {
         role,
@@ -86,6 +90,7 @@ async fn run(arguments: Arguments) -> Result<bool, Error> {
         trial,
         out,
     } = arguments;
+
     match role {
         None if trial => return measure(&cases, &out.join("trial"), Effort::TRIAL).await,
         None => return measure(&cases, &out, Effort::FULL).await,
@@ -97,16 +102,18 @@ async fn run(arguments: Arguments) -> Result<bool, Error> {
     Ok(true)
 }
 
-/// Returns whether all cases ran to their end.
+/// Runs the selected cases and prints the table. Returns whether all of them completed.
 async fn measure(cases: &[Case], folder: &Path, effort: Effort) -> Result<bool, Error> {
     use_two_cores();
     let mut bench = Bench::open(folder, effort)?;
-    let (clock, mut failed) = (Clock::system(), Vec::new());
+    let clock = Clock::system();
+    let mut failed = Vec::new();
+
     let chosen = |case: &&Case| cases.is_empty() || cases.contains(case);
     for case in Case::value_variants().iter().filter(chosen) {
         eprintln!("{case:?}");
         let start = clock.now();
-        // A server that does not start is a panic, because tests use the same code.
+        // The code that starts servers is shared with the tests, so it panics on failure.
         let ended = AssertUnwindSafe(case.run(&mut bench)).catch_unwind().await;
         if let Err(error) = ended.unwrap_or_else(|_| Err("a panic, see above".into())) {
             eprintln!("  failed: {}", with_causes(error.as_ref()));
@@ -114,6 +121,7 @@ async fn measure(cases: &[Case], folder: &Path, effort: Effort) -> Result<bool, 
         }
         eprintln!("  {:.0?}", clock.now().saturating_since(start));
     }
+
     print!("{}", table::whole(&bench.results));
     if !failed.is_empty() {
         eprintln!("These cases failed, and their remaining rows keep earlier figures: {failed:?}");
@@ -121,7 +129,8 @@ async fn measure(cases: &[Case], folder: &Path, effort: Effort) -> Result<bool, 
     Ok(failed.is_empty())
 }
 
-/// Ratios depend on the number of cores, and the bounds are for two. All servers and clients inherit the setting.
+/// Pins this process to two cores, because the ratios depend on the number of cores and the bounds
+/// assume two. All servers and clients inherit the affinity.
 fn use_two_cores() {
     let this = std::process::id().to_string();
     let pinned = Command::new("taskset")

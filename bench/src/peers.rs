@@ -1,4 +1,4 @@
-//! The programs in `bench/peers`, which use other clients and run cycles on request.
+//! Drives the programs in `bench/peers`, which run cycles with other lock clients on request.
 
 use std::{
     path::{Path, PathBuf},
@@ -17,7 +17,7 @@ use crate::{
     load::{CONNECTIONS, Keys},
 };
 
-/// A running program. Dropping it ends the program.
+/// A running peer program. Dropping it kills the process.
 pub(crate) struct Peer {
     _process: Child,
     input: ChildStdin,
@@ -25,17 +25,19 @@ pub(crate) struct Peer {
 }
 
 impl Peer {
-    /// A client of the Go program, for the server at `address`.
+    /// Starts the Go program with the lock library `client`, for the server at `address`.
     pub(crate) fn go(bench: &Bench, client: &str, address: &str) -> Result<Self, Error> {
         Self::start(go(bench)?.args([client, address]))
     }
 
-    /// The Go client file of the recipes, on the sidecar's Unix socket.
+    /// Starts the Go program with the single-file Pawl client from the recipes, on the sidecar's
+    /// Unix socket.
     pub(crate) fn go_client_file(bench: &Bench, socket: &Path) -> Result<Self, Error> {
         Self::start(go(bench)?.arg("pawl").env("PAWL_SOCKET", socket))
     }
 
-    /// Apache Curator, for the ZooKeeper at `address`.
+    /// Starts the Apache Curator program, for the ZooKeeper at `address`. Downloads its
+    /// dependencies on first use.
     pub(crate) fn curator(bench: &Bench, address: &str) -> Result<Self, Error> {
         let packages = bench.folder.join("curator");
         if !packages.exists() {
@@ -44,6 +46,7 @@ impl Peer {
                 .arg(format!("-DoutputDirectory={}", packages.display()))
                 .current_dir(sources().join("java")))?;
         }
+
         let mut java = tokio::process::Command::new("java");
         java.arg("-cp").arg(packages.join("*"));
         Self::start(java.arg(sources().join("java/Curator.java")).arg(address))
@@ -53,6 +56,7 @@ impl Peer {
         let command = command.stdin(Stdio::piped()).stdout(Stdio::piped());
         let started = command.kill_on_drop(true).spawn();
         let mut process = started.map_err(|error| format!("{:?}: {error}", command.as_std()))?;
+
         let input = process.stdin.take().ok_or("the peer has no input")?;
         let output = process.stdout.take().ok_or("the peer has no output")?;
         Ok(Self {
@@ -62,7 +66,7 @@ impl Peer {
         })
     }
 
-    /// Locks the keys with many connections for one round, and returns its cycles per second.
+    /// Locks the keys from many connections for one round, and returns the cycles per second.
     pub(crate) async fn load(&mut self, keys: &Keys, round: Duration) -> Result<f64, Error> {
         let command = format!(
             "load {} {CONNECTIONS} {}",
@@ -73,11 +77,13 @@ impl Peer {
         Ok(cycles / round.as_secs_f64())
     }
 
-    /// Sends a command, and returns what follows `done`. The program's own errors are on standard error.
+    /// Sends a command, and returns the part of the reply that follows `done`. The program writes
+    /// its own errors to standard error.
     pub(crate) async fn ask(&mut self, command: &str) -> Result<String, Error> {
         self.input
             .write_all(format!("{command}\n").as_bytes())
             .await?;
+
         let line = self.output.next_line().await?;
         match line.as_deref().and_then(|line| line.strip_prefix("done")) {
             Some(rest) => Ok(rest.to_owned()),
@@ -102,7 +108,7 @@ fn sources() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("peers")
 }
 
-/// Runs a command to its end. The error has its output.
+/// Runs a command to completion. If it fails, the error contains its output.
 pub(crate) fn run(command: &mut Command) -> Result<(), Error> {
     let output = command
         .output()
@@ -110,6 +116,7 @@ pub(crate) fn run(command: &mut Command) -> Result<(), Error> {
     if output.status.success() {
         return Ok(());
     }
+
     let said = [output.stdout, output.stderr].concat();
     Err(format!("{command:?}: {}", String::from_utf8_lossy(&said)).into())
 }

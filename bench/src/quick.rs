@@ -1,6 +1,8 @@
-//! Costs that can be counted, and therefore checked on a busy machine: `pawl-bench quick`.
+//! `pawl-bench quick`: measures the costs that can be counted, and can therefore be checked on a
+//! busy machine.
 //!
-//! Each count has a limit near its present value, which finds a change that makes a cycle more expensive.
+//! Each count has a limit close to its current value, which catches changes that make a cycle more
+//! expensive.
 
 use std::{fmt::Write as _, fs, path::Path};
 
@@ -22,26 +24,30 @@ use crate::{
 mod calls;
 mod waiters;
 
-/// A cost of one cycle.
+/// One measured cost and its limit.
 struct Count {
     what: &'static str,
     value: f64,
-    /// The regression gate: the value of this version with a tolerance.
+    /// The regression threshold: the current value plus a tolerance.
     limit: f64,
 }
 
-/// The keys of a measurement. Each has another repeated key, because the sidecar of the one before retains its own.
+/// Returns the two key arguments of a measurement: `None` for fresh keys, and `name` as the
+/// repeated key. Each measurement needs its own name, because the previous measurement's sidecar
+/// may still retain its key.
 fn keys(name: &str) -> [Option<&str>; 2] {
     [None, Some(name)]
 }
 
-/// Counts, prints a table, and writes it to `folder`. Returns whether all counts are within their limits.
+/// Measures all counts, prints them as a table, and writes the table to `dir`. Returns whether all
+/// counts are within their limits.
 ///
 /// # Errors
-/// Those of the servers, and a missing `strace` or `valgrind`.
+/// Fails if a server fails, or if `strace` or `valgrind` is missing.
 pub async fn run(folder: &Path) -> Result<bool, Error> {
     fs::create_dir_all(folder)?;
     let redis = RedisServer::start(RedisOptions::default());
+
     let commands = commands(&redis).await?;
     let calls = calls::count(&redis).await?;
     let [fresh, same] = callgrind::of_sidecar(&redis, 1_000, folder).await?;
@@ -49,6 +55,7 @@ pub async fn run(folder: &Path) -> Result<bool, Error> {
         return Err("the profile of callgrind has no calls of malloc".into());
     }
     let waiter = waiters::kilobytes().await?;
+
     let count = |what, value, limit| Count { what, value, limit };
     let counts = [
         count("fresh key: commands at Redis", commands[0], 2.1),
@@ -61,14 +68,16 @@ pub async fn run(folder: &Path) -> Result<bool, Error> {
         count("same key: allocations", same.allocations, 8.0),
         count("memory of a waiter (KB)", waiter, 3.0),
     ];
+
     let table = table(&counts);
     print!("{table}");
     fs::write(folder.join("quick.md"), table)?;
+
     Ok(counts.iter().all(Count::is_within_limit))
 }
 
 impl Count {
-    /// False for a value that is not a number.
+    /// Returns `false` if the value is NaN.
     fn is_within_limit(&self) -> bool {
         self.value <= self.limit
     }
@@ -89,10 +98,12 @@ fn table(counts: &[Count]) -> String {
     table
 }
 
+/// Counts the Redis commands per cycle, with fresh keys and with the same key.
 async fn commands(redis: &RedisServer) -> Result<[f64; 2], Error> {
     const CYCLES: u32 = 5_000;
     let sidecar = Sidecar::start(&redis_spec(redis.port())).await;
     let mut caller = Caller::of(&sidecar).await?;
+
     let mut counts = [0.0; 2];
     for (count, key) in counts.iter_mut().zip(keys("commands")) {
         caller.run(100, key).await?;
@@ -114,6 +125,7 @@ mod tests {
             value,
             limit: 17.0,
         };
+
         assert!(count(16.0).is_within_limit());
         assert!(!count(17.5).is_within_limit());
         assert!(!count(f64::NAN).is_within_limit());

@@ -1,4 +1,4 @@
-//! The results as a file, and their way into the pages in `docs`.
+//! Stores the results in a file, and publishes them to the pages in `docs`.
 
 use std::{collections::BTreeMap, fs, io::ErrorKind, path::Path};
 
@@ -12,42 +12,43 @@ pub const FILE: &str = "bench.json";
 
 type Table = fn(&Results) -> String;
 
-/// The pages in `docs`, and the table of each.
+/// The pages in `docs`, each with the function that renders its table.
 const PAGES: [(&str, Table); 2] = [
     ("performance.md", table::ten),
     ("development/measurements.md", table::whole),
 ];
 
-/// These enclose the generated part of a page.
+/// The markers that enclose the generated part of a page.
 const START: &str = "<!-- bench -->\n";
 const END: &str = "<!-- end -->";
 
-/// The newest figure of each row.
+/// The latest result for each row of the table.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub struct Results {
     /// The processor and its number of cores.
     pub machine: String,
-    /// By the id of their row.
+    /// The results, keyed by row id.
     pub figures: BTreeMap<String, Figure>,
 }
 
-/// One result.
+/// The result for one row.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct Figure {
     /// The value, in the unit of its row.
     pub value: f64,
-    /// The sources of the value, such as the two sides of a ratio.
+    /// What the value was computed from, such as the two sides of a ratio.
     pub details: String,
-    /// The day of the measurement.
+    /// The date of the measurement, as `YYYY-MM-DD`.
     pub date: String,
 }
 
 impl Figure {
-    /// A figure of today.
+    /// Creates a result dated today.
     pub fn new(value: f64, details: impl Into<String>) -> Self {
         let mut date = Clock::system().wall().to_string();
         date.truncate("2026-01-01".len());
         let details = details.into();
+
         Self {
             value,
             details,
@@ -57,7 +58,7 @@ impl Figure {
 }
 
 impl Results {
-    /// Reads the results in `folder`. There are none if the file is missing.
+    /// Reads the results in `dir`. Returns empty results if the file is missing.
     pub fn read(folder: &Path) -> Result<Self, Error> {
         let file = folder.join(FILE);
         match fs::read(&file) {
@@ -67,7 +68,7 @@ impl Results {
         }
     }
 
-    /// Writes them to `folder`.
+    /// Writes the results to `dir`, replacing the file.
     pub fn write(&self, folder: &Path) -> Result<(), Error> {
         Ok(fs::write(
             folder.join(FILE),
@@ -76,16 +77,19 @@ impl Results {
     }
 }
 
-/// Puts the results in `from` into the tables of the pages in `docs`. Rows that were not measured keep their figures.
+/// Merges the results in `from` into the tables of the pages in `docs`. Rows that were not measured
+/// keep their published values.
 pub fn publish(from: &Path, docs: &Path) -> Result<(), Error> {
     let new = Results::read(from)?;
     if new.figures.is_empty() {
         return Err(format!("no results in {}: run `make bench` first", from.display()).into());
     }
+
     let folder = docs.join("performance");
     let mut published = Results::read(&folder)?;
     published.machine = new.machine;
     published.figures.extend(new.figures);
+
     for (page, table) in PAGES {
         let page = docs.join(page);
         let made = render(&fs::read_to_string(&page)?, &table(&published))?;
@@ -94,6 +98,7 @@ pub fn publish(from: &Path, docs: &Path) -> Result<(), Error> {
     published.write(&folder)
 }
 
+/// Returns `page` with the part between the markers replaced by `table`.
 fn render(page: &str, table: &str) -> Result<String, Error> {
     let missing = || format!("the page needs the lines {START} and {END}");
     let (before, rest) = page.split_once(START).ok_or_else(missing)?;
@@ -118,7 +123,8 @@ mod tests {
 
     #[test]
     fn publishing_some_rows_keeps_the_others() {
-        let (run, docs) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        let run = tempfile::tempdir().unwrap();
+        let docs = tempfile::tempdir().unwrap();
         for folder in ["performance", "development"] {
             fs::create_dir(docs.path().join(folder)).unwrap();
         }
@@ -126,13 +132,16 @@ mod tests {
         for page in [&short, &page] {
             fs::write(page, format!("a\n{START}old\n{END}\nb")).unwrap();
         }
+
         assert!(publish(run.path(), docs.path()).is_err());
+
         for (id, value) in [("ready", 7.0), ("program", 8.0), ("ready", 9.0)] {
             let figures = [(id.to_owned(), Figure::new(value, ""))].into();
             let machine = String::new();
             Results { machine, figures }.write(run.path()).unwrap();
             publish(run.path(), docs.path()).unwrap();
         }
+
         assert!(fs::read_to_string(short).unwrap().contains("| 9 ms |"));
         let text = fs::read_to_string(page).unwrap();
         assert!(

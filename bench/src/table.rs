@@ -1,4 +1,5 @@
-//! The table of results: its rows, their bounds, and its text; and ten of its rows for users.
+//! Defines the rows of the results table and their targets, and renders the table as Markdown, both
+//! in full and as a summary for users.
 
 use std::fmt::Write as _;
 
@@ -6,7 +7,7 @@ use Bound::{AtLeast, AtMost, Unbounded};
 
 use crate::results::{Figure, Results};
 
-/// The aim for a row.
+/// The target that a row's result should meet.
 #[derive(Clone, Copy)]
 enum Bound {
     AtMost(f64),
@@ -14,7 +15,7 @@ enum Bound {
     Unbounded,
 }
 
-/// The id in the results, the description, the unit (`x` for a ratio), and the bound.
+/// A row's id in the results, its description, its unit (`x` for a ratio) and its target.
 type Row = (&'static str, &'static str, &'static str, Bound);
 
 #[rustfmt::skip]
@@ -51,7 +52,7 @@ const ROWS: [Row; 30] = [
     ("program", "Size of the program", " MB", Unbounded),
 ];
 
-/// The rows for users: their ids, and descriptions that need no other page.
+/// The ids of the rows in the summary for users, with descriptions that need no further context.
 #[rustfmt::skip]
 const TEN: [(&str, &str); 10] = [
     ("go-cold", "A cycle on a local Redis, from Go"),
@@ -66,38 +67,41 @@ const TEN: [(&str, &str); 10] = [
     ("ready", "From the start of a sidecar until it is ready"),
 ];
 
-/// The rows for users as Markdown, without bounds.
+/// Renders the summary for users as Markdown, without targets.
 pub fn ten(results: &Results) -> String {
     let mut text = "| | result | details |\n|---|---|---|\n".to_owned();
     for (id, what) in TEN {
-        let row = ROWS.into_iter().find(|row| row.0 == id);
+        let row = ROWS.into_iter().find(|(row_id, ..)| *row_id == id);
         if let Some(((_, _, unit, _), figure)) = row.zip(results.figures.get(id)) {
-            // A third part is the range of a ratio.
+            // Drop the third part of the details, which is the range of the ratios.
             let sides: Vec<&str> = figure.details.split("; ").take(2).collect();
-            let (value, sides) = (number(figure.value), sides.join("; "));
+            let sides = sides.join("; ");
+            let value = number(figure.value);
             let _ = writeln!(text, "| {what} | {value}{unit} | {sides} |");
         }
     }
+
     text + "\nThe machine: " + &results.machine + ".\n"
 }
 
-/// All rows as Markdown.
+/// Renders all rows as Markdown.
 pub fn whole(results: &Results) -> String {
     let mut text =
         "| | result | bound | | details | measured |\n|---|---|---|---|---|---|\n".to_owned();
-    for row in ROWS {
+    for row @ (id, description, ..) in ROWS {
         // Writing to a string cannot fail.
-        let _ = match results.figures.get(row.0) {
+        let _ = match results.figures.get(id) {
             Some(figure) => writeln!(text, "| {} | {} |", cells(row, figure), figure.date),
-            None => writeln!(text, "| {} | | {} | | | not yet |", row.1, bound(row)),
+            None => writeln!(text, "| {} | | {} | | | not yet |", description, bound(row)),
         };
     }
+
     text + "\nThe machine: " + &results.machine + ".\n"
 }
 
-/// One result for the terminal; `None` if the table has no such row.
+/// Formats one result for the terminal. Returns `None` if the table has no row `id`.
 pub(crate) fn line(id: &str, figure: &Figure) -> Option<String> {
-    let row = ROWS.into_iter().find(|row| row.0 == id)?;
+    let row = ROWS.into_iter().find(|(row_id, ..)| *row_id == id)?;
     Some(cells(row, figure))
 }
 
@@ -108,7 +112,9 @@ fn cells(row @ (_, what, unit, aim): Row, figure: &Figure) -> String {
         AtLeast(least) if figure.value >= least => "reached",
         _ => "**missed**",
     };
-    let (value, bound) = (number(figure.value), bound(row));
+
+    let value = number(figure.value);
+    let bound = bound(row);
     format!(
         "{what} | {value}{unit} | {bound} | {verdict} | {}",
         figure.details
@@ -123,7 +129,8 @@ fn bound((_, _, unit, bound): Row) -> String {
     }
 }
 
-/// Three significant digits, without zeros at the end; large numbers as they are.
+/// Formats a number with about three significant digits and no trailing zeros. Values of 100 or
+/// more are rounded to an integer.
 pub(crate) fn number(value: f64) -> String {
     let text = match value.abs() {
         large if large >= 100.0 => return format!("{value:.0}"),
@@ -141,6 +148,7 @@ mod tests {
     #[test]
     fn a_missed_bound_is_shown() {
         let shown = |id, value| line(id, &Figure::new(value, "")).unwrap();
+
         assert!(shown("redis-cold", 1.1).contains("| 1.1x | ≤ 1.1x | reached |"));
         assert!(shown("redis-cold", 1.2).contains("**missed**"));
         assert!(shown("redis-cold", f64::NAN).contains("**missed**"));
@@ -150,7 +158,7 @@ mod tests {
     #[test]
     fn the_rows_for_users_are_rows_of_the_table() {
         for (id, _) in TEN {
-            assert!(ROWS.iter().any(|row| row.0 == id), "{id}");
+            assert!(ROWS.iter().any(|(row_id, ..)| *row_id == id), "{id}");
         }
     }
 

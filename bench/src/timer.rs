@@ -1,4 +1,4 @@
-//! A timer with the precision of the kernel. Those of tokio have a precision of a millisecond.
+//! A timer with the kernel's precision. Tokio's timers are only precise to a millisecond.
 
 use std::{io::ErrorKind, time::Duration};
 
@@ -10,23 +10,25 @@ use tokio::{net::unix::pipe::Receiver, sync::OnceCell};
 
 use crate::Error;
 
-/// A timer, see `timerfd_create(2)`. Like a pipe, its descriptor can be read when there is something in it: the number of
-/// expirations. It is opened by the first wait.
+/// A timer based on `timerfd_create(2)`. Its descriptor becomes readable when the timer expires, so
+/// tokio can treat it as a pipe. The descriptor is opened on the first wait.
 #[derive(Debug, Default)]
 pub(crate) struct Timer(OnceCell<Receiver>);
 
 impl Timer {
-    /// Waits for this time.
+    /// Waits until `duration` has passed.
     pub(crate) async fn wait(&self, time: Duration) -> Result<(), Error> {
         if time.is_zero() {
             return Ok(());
         }
+
         let timer = self.0.get_or_try_init(async || open()).await?;
         let once = Itimerspec {
             it_interval: Timespec::default(),
             it_value: Timespec::try_from(time)?,
         };
         timerfd_settime(timer, TimerfdTimerFlags::empty(), &once)?;
+
         loop {
             timer.readable().await?;
             match timer.try_read(&mut [0; 8]) {
@@ -51,7 +53,9 @@ mod tests {
 
     #[tokio::test]
     async fn a_timer_waits_for_less_than_a_millisecond() {
-        let (clock, timer) = (Clock::system(), Timer::default());
+        let clock = Clock::system();
+        let timer = Timer::default();
+
         let mut shortest = Duration::MAX;
         for _ in 0..50 {
             let start = clock.now();
@@ -60,6 +64,7 @@ mod tests {
             assert!(waited >= Duration::from_micros(100), "{waited:?}");
             shortest = shortest.min(waited);
         }
+
         assert!(shortest < Duration::from_millis(1), "{shortest:?}");
     }
 }

@@ -1,4 +1,4 @@
-//! A connection that sends a request and waits for the response.
+//! A raw connection that sends one request at a time and waits for its response.
 
 use std::{net::SocketAddr, path::PathBuf};
 
@@ -12,13 +12,12 @@ use crate::Error;
 /// The address of a server.
 #[derive(Clone, Debug)]
 pub(crate) enum Address {
-    /// A TCP address.
     Tcp(SocketAddr),
     /// The path of a Unix socket.
     Unix(PathBuf),
 }
 
-/// A connection.
+/// A TCP or Unix connection, with a reusable buffer for responses.
 #[derive(Debug)]
 pub(crate) struct Wire {
     stream: Stream,
@@ -32,7 +31,6 @@ enum Stream {
 }
 
 impl Wire {
-    /// Connects.
     pub(crate) async fn open(address: &Address) -> Result<Self, Error> {
         let stream = match address {
             Address::Tcp(address) => {
@@ -42,13 +40,15 @@ impl Wire {
             }
             Address::Unix(path) => Stream::Unix(UnixStream::connect(path).await?),
         };
+
         Ok(Self {
             stream,
             answer: Vec::with_capacity(4096),
         })
     }
 
-    /// Sends `request`, and reads until `parse` returns a value. `parse` gets everything received so far.
+    /// Sends `request`, and reads until `parse` returns a value. `parse` is called with everything
+    /// received so far.
     pub(crate) async fn ask<T>(
         &mut self,
         request: &[u8],
@@ -58,6 +58,7 @@ impl Wire {
             Stream::Tcp(stream) => stream.write_all(request).await?,
             Stream::Unix(stream) => stream.write_all(request).await?,
         }
+
         self.answer.clear();
         loop {
             let read = match &mut self.stream {
@@ -67,6 +68,7 @@ impl Wire {
             if read == 0 {
                 return Err("the server closed the connection".into());
             }
+
             if let Some(answer) = parse(&self.answer)? {
                 return Ok(answer);
             }

@@ -1,4 +1,4 @@
-# One node, of the version that the tests' own cluster has.
+# A single node with the same minor version of Kubernetes as the tests' own cluster.
 kind: Cluster
 apiVersion: kind.x-k8s.io/v1alpha4
 nodes:

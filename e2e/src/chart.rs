@@ -1,6 +1,8 @@
-//! The charts in `charts/`: their values, the generated documentation, and the output of helm.
+//! Helpers for testing the Helm charts in `charts/`: their values, their generated documentation,
+//! and their rendered output.
 //!
-//! `values.yaml` is the only description of the values: [`readme`] and [`schema`] are generated from its comments.
+//! `values.yaml` is the single description of a chart's values. [`readme`] and [`schema`] generate
+//! the README's list and the JSON schema from its comments.
 
 pub mod helm;
 pub mod readme;
@@ -9,23 +11,23 @@ pub mod values;
 
 use std::path::{Path, PathBuf};
 
-/// All charts of the repository.
+/// The names of all charts in the repository.
 pub const ALL: [&str; 2] = ["pawl", "pawl-demo"];
 
-/// The repository's root.
+/// Returns the root directory of the repository.
 pub fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("..")
 }
 
-/// The folder of a chart.
+/// Returns the directory of the named chart.
 pub fn folder(chart: &str) -> PathBuf {
     root().join("charts").join(chart)
 }
 
-/// Reads a file of the repository.
+/// Reads a file into a string.
 ///
 /// # Panics
-/// If it does not exist.
+/// If the file cannot be read. The message includes the path.
 pub fn read(path: &Path) -> String {
     std::fs::read_to_string(path).unwrap_or_else(|error| panic!("{}: {error}", path.display()))
 }

@@ -1,15 +1,20 @@
 //! A one-node Kubernetes cluster on this machine, without a container engine.
 //!
-//! The node is built like one of kind: processes in their own PID, mount, network, IPC and UTS namespaces, created by
-//! `unshare`. Their first process ([`node`]) starts etcd, containerd and the components of Kubernetes, each in its own
-//! process group, and restarts those that end. All processes of the cluster, including those of pods, are descendants
-//! of that first process. When it is killed, the kernel ends them all and removes their mounts, interfaces and iptables
-//! rules. The rest, a folder and a few cgroups, is removed by [`control::down`], or else by the next [`control::up`].
+//! Like a kind node, the node is a set of processes in their own PID, mount, network, IPC and UTS
+//! namespaces, here created by `unshare`. Its init process ([`node`]) starts etcd, containerd and
+//! the Kubernetes components, each in its own process group, and restarts any that exit.
 //!
-//! The machine has one interface, `pawl<slot>`, with routes to pods and services, so tests connect to the API server,
-//! pods and services directly. The cluster has no access to other networks.
+//! Every process in the cluster, including those of pods, descends from the init process. When that
+//! is killed, the kernel kills them all and removes their mounts, interfaces and iptables rules.
+//! Only a directory and a few cgroups remain, which [`control::down`] or the next [`control::up`]
+//! removes.
 //!
-//! No state survives a restart: etcd stores its data in memory, and each start creates a new cluster.
+//! The host gets one interface, `pawl<slot>`, with routes to pods and services, so tests can
+//! connect directly to the API server, pods and services. The cluster has no access to other
+//! networks.
+//!
+//! No state survives a restart: etcd stores its data in memory, and each start creates a new
+//! cluster.
 
 pub mod addons;
 pub mod cgroups;

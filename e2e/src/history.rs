@@ -1,9 +1,11 @@
-//! The observations of applications while they used locks under faults.
+//! Histories: what applications observed while they used locks under faults.
 //!
-//! A history is a list of [`Entry`]s in the order of their occurrence, written as JSON lines like the histories of
-//! [Jepsen](https://github.com/jepsen-io/jepsen): an operation is invoked and ends with `ok` or `fail`, or stays open
-//! (`unknown`). All times are microseconds of the boot clock since the start of the run, which all processes of the
-//! machine share. [`judge`] checks whether a history is valid.
+//! A history is a chronological list of [`HistoryEntry`] values. It is written as JSON lines, in
+//! the style of [Jepsen](https://github.com/jepsen-io/jepsen): an operation is invoked, and then
+//! completes with `ok` or `fail`, or remains `unknown`. All times are microseconds since the start
+//! of the round on the boot clock, which all processes on the machine share.
+//!
+//! The [`checker`] module finds the violations in a history.
 
 use std::fmt::Write as _;
 
@@ -12,122 +14,135 @@ use serde_json::{Value, json};
 
 pub mod judge;
 
-/// An event in a history.
+/// An event in a history, with its time and origin.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Entry {
-    /// The time.
+    /// When the event was recorded, in microseconds since the start of the round.
     pub at: u64,
-    /// The index of the sidecar.
+    /// The index of the sidecar that the event was observed at.
     pub sidecar: usize,
-    /// The number of the request to acquire, which identifies each use of a lock.
+    /// The number of the acquire that the event belongs to, or `u32::MAX` if it belongs to none.
     pub lease: u32,
-    /// The event.
+    /// What happened. In JSON, its fields appear next to those of the entry.
     #[serde(flatten)]
     pub what: What,
 }
 
-/// The kind of an event.
+/// Something that a worker observed or the nemesis did. In JSON, the field `f` names the variant.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[serde(tag = "f", rename_all = "camelCase", rename_all_fields = "camelCase")]
 pub enum What {
-    /// A worker requests keys.
+    /// A worker sends an acquire.
+    #[serde(rename = "ask")]
     Ask {
-        /// The keys, granted all together or not at all.
+        /// The keys, which are granted all together or not at all.
         keys: Vec<String>,
-        /// Whether in shared mode.
+        /// Whether the keys are requested in shared mode.
         is_shared: bool,
-        /// Whether the request is a try, on keys that no other worker requests.
+        /// Whether this is a poller's try-lock. Only pollers use its key.
         is_try: bool,
         /// Whether the sidecar renews the lease.
         is_renewed: bool,
     },
-    /// The request was granted.
+    /// The acquire was granted.
     Granted {
         /// The fencing token of each key.
         tokens: Vec<(String, u64)>,
-        /// The promised validity.
+        /// The expiry that the grant reported.
+        #[serde(rename = "told")]
         told: Told,
     },
-    /// The request was refused.
+    /// The acquire was refused.
     Refused {
-        /// The HTTP status.
+        /// The HTTP status of the response.
         status: u16,
-        /// The problem's code.
+        /// The `code` of the problem document.
         code: String,
     },
-    /// No answer arrived, so the worker does not rely on the lock.
+    /// No response arrived, so the worker does not rely on the lock.
     Unknown,
-    /// The worker received a new validity, from a renewal, a `GET` of the lease or an event.
+    /// A renewal, a `GET` of the lease or a stream event reported an expiry to the worker.
+    #[serde(rename = "told")]
     Told(Told),
-    /// The worker wrote to the resource of a key, which accepted the write or refused it because of its token.
+    /// The worker wrote to a key's resource, which either applied the write or rejected its token
+    /// as stale.
     Write {
-        /// The key.
+        /// The key that protects the resource.
         key: String,
-        /// The fencing token.
+        /// The fencing token that was sent with the write.
         token: u64,
         /// The value that the worker had read.
         read: i64,
-        /// The value that it wrote.
+        /// The value that the worker wrote.
         value: i64,
         /// Whether the resource accepted the write.
         is_applied: bool,
     },
-    /// The worker stops using the lease without releasing it. It relies on the promised validity and never names the
-    /// lease again.
+    /// The worker will never release the lease or refer to it again, but relies on it until the
+    /// reported expiry.
+    #[serde(rename = "leave")]
     Leave,
-    /// The worker sends a release, or closes the stream of the acquire.
+    /// The worker sends a release, or closes the stream that the lease is bound to.
     Release,
-    /// The release was answered.
+    /// The sidecar confirmed the release.
     Released,
     /// The worker learned that the lease is lost.
     Lost {
-        /// The reason in the problem or event.
+        /// The `reason` in the problem document or the `lost` event.
         reason: String,
     },
-    /// The worker observed the end of its stream.
+    /// The stream that the lease is bound to closed or failed.
+    #[serde(rename = "ended")]
     Ended,
-    /// A key could not be acquired in time after all faults.
+    /// A key could not be acquired in time after the last fault.
     Stuck {
-        /// The key.
+        /// The key that stayed unavailable.
         key: String,
-        /// The last answer.
+        /// The response or error of the last attempt.
+        #[serde(rename = "answer")]
         answer: String,
     },
-    /// A fault ended.
+    /// A fault is over. The entry's time is the end of the fault.
     Fault {
-        /// The name of the fault.
+        /// The name of the injected fault, or [`BUSY_MACHINE_FAULT`].
         name: String,
-        /// When it started.
+        /// When the fault began.
         began: u64,
-        /// The affected sidecar; none means all.
+        /// The affected sidecar, or `None` if the fault affects all of them.
+        #[serde(rename = "only")]
         only: Option<usize>,
         /// Whether leases must survive the fault.
         is_harmless: bool,
     },
-    /// A sidecar ended unexpectedly.
+    /// A sidecar exited unexpectedly.
     Died {
-        /// The end of its log, latest line first.
+        /// The last lines of the sidecar's log, newest first.
+        #[serde(rename = "last")]
         last: String,
     },
-    /// The server lost this key on purpose, so nothing is guaranteed for it any more.
+    /// The nemesis deleted a key from the servers, so the lock's guarantees no longer apply to that
+    /// key.
+    #[serde(rename = "forgotten")]
     Forgotten {
-        /// The key.
+        /// The deleted key.
         key: String,
     },
 }
 
-/// How long a worker may rely on a lock.
+/// The time until which a worker may rely on a lease, in the two forms that a response reports.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 pub struct Told {
-    /// The expiry by the formula of `docs/api.md`: `expiresInMs`, counted on the worker's clock from before the
-    /// request.
+    /// The expiry according to the formula in `docs/api.md`: the worker's time before it sent the
+    /// request, plus `waitedMs` and `expiresInMs`.
+    #[serde(rename = "until")]
     pub until: u64,
-    /// The expiry by `validUntil`, the time of day in the same answer.
+    /// The response's `validUntil`, converted from wall time to the history's clock.
+    #[serde(rename = "valid")]
     pub valid: u64,
 }
 
 impl What {
-    /// The type in Jepsen's terms.
+    /// Returns the event's `type` in Jepsen's terms.
     fn kind(&self) -> &'static str {
         match self {
             Self::Ask { .. } | Self::Release => "invoke",
@@ -149,7 +164,7 @@ impl What {
     }
 }
 
-/// The history as JSON lines.
+/// Serializes a history as JSON lines, one for each entry.
 pub fn to_json_lines(history: &[Entry]) -> String {
     let mut lines = String::new();
     for entry in history {
@@ -161,33 +176,34 @@ pub fn to_json_lines(history: &[Entry]) -> String {
     lines
 }
 
-/// Statistics of a history.
+/// Counts of the events in a history.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Tally {
-    /// Requests to acquire.
+    /// Acquires that were sent.
     pub asked: u32,
-    /// Granted requests.
+    /// Acquires that were granted.
     pub granted: u32,
-    /// Requests that failed without a conflicting holder, or were not answered.
+    /// Acquires that got no response, or were refused for another reason than a held key.
     pub failed: u32,
     /// Leases whose holder learned of their loss.
     pub deposed: u32,
     /// Writes that a resource accepted.
     pub applied: u32,
-    /// Late writes that a resource refused.
+    /// Late writes that a resource rejected because of their token.
     pub refused: u32,
-    /// Faults.
+    /// Faults that were injected.
     pub faults: u32,
-    /// How often the machine was too busy to keep deadlines.
+    /// Times that the machine was too busy to meet deadlines.
     pub busy: u32,
 }
 
-/// The name of the fault that a busy machine causes by itself.
+/// The fault name under which a stall of the machine is recorded. This fault is observed, not
+/// injected.
 pub const BUSY: &str = "BusyMachine";
-/// The HTTP status when another holder has the key.
+/// The HTTP status of an acquire that is refused because the key is held.
 const HELD: u16 = 423;
 
-/// Computes the statistics of a history.
+/// Counts the events in a history.
 pub fn tally(history: &[Entry]) -> Tally {
     let mut tally = Tally::default();
     for entry in history {

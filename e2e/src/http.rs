@@ -1,4 +1,4 @@
-//! A minimal HTTP client for the sidecar's API, with one persistent hyper connection.
+//! A minimal HTTP client for the sidecar's API. Each client is a single persistent connection.
 
 use std::net::SocketAddr;
 
@@ -11,51 +11,54 @@ use hyper::{
 use hyper_util::rt::TokioIo;
 use tokio::{net::TcpStream, task::JoinSet};
 
-/// The connection failed, or the answer had an unexpected status.
+/// A connection failure, or a response with an unexpected status.
 pub type Error = Box<dyn std::error::Error + Send + Sync>;
 
-/// A connection to a server, and the task that drives it.
+/// An HTTP/1.1 connection to a server, and the task that drives it.
 #[derive(Debug)]
 pub struct Connection {
     sender: SendRequest<Full<Bytes>>,
     host: String,
-    // Aborts the driver, which closes the connection, when it is dropped.
+    // Dropping this aborts the driver task, which closes the connection.
     _driver: JoinSet<()>,
 }
 
-/// An open event stream. Dropping it closes its connection.
+/// An open stream of server-sent events. Dropping it closes its connection.
 #[derive(Debug)]
 pub struct Stream {
     body: Incoming,
+    /// Received bytes that have not been parsed yet.
     rest: Vec<u8>,
     _connection: Connection,
 }
 
-/// The parts of a lease that a holder needs.
+/// The fields of a grant that a holder needs.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Lease {
-    /// Its id.
+    /// The `leaseId`, which renews and releases the lease.
     pub id: String,
-    /// Its fencing token.
+    /// The fencing token of the lease's first key.
     pub token: u64,
-    /// Its validity without a renewal, in milliseconds.
+    /// How long the lease is valid without a renewal, in milliseconds.
     pub expires_in_ms: u64,
 }
 
 impl Connection {
-    /// Connects.
+    /// Connects to `address`, with Nagle's algorithm disabled.
     ///
     /// # Errors
-    /// Errors of the socket and of the handshake.
+    /// If the TCP connection or the HTTP handshake fails.
     pub async fn open(address: SocketAddr) -> Result<Self, Error> {
         let stream = TcpStream::connect(address).await?;
         stream.set_nodelay(true)?;
         let (sender, connection) = handshake(TokioIo::new(stream)).await?;
+
         let mut driver = JoinSet::new();
         driver.spawn(async move {
-            // The pending request receives the error.
+            // A connection error is reported to the pending request.
             let _ = connection.await;
         });
+
         Ok(Self {
             sender,
             host: address.to_string(),
@@ -63,10 +66,10 @@ impl Connection {
         })
     }
 
-    /// Sends a request and reads the complete answer.
+    /// Sends a request, and returns the status and the complete body of the response.
     ///
     /// # Errors
-    /// Errors of the connection.
+    /// If the connection fails.
     pub async fn send(
         &mut self,
         method: Method,
@@ -77,10 +80,11 @@ impl Connection {
         self.exchange(request).await
     }
 
-    /// The same with an `Idempotency-Key`, so that a repeated request has the outcome of the first.
+    /// Like [`Self::send`], but with an `Idempotency-Key`, so that a retry has the same outcome as
+    /// the first request.
     ///
     /// # Errors
-    /// Errors of the connection.
+    /// If the connection fails.
     pub async fn send_once(
         &mut self,
         method: Method,
@@ -120,20 +124,21 @@ impl Connection {
         Ok(request.body(Full::new(body))?)
     }
 
-    /// Acquires a lock.
+    /// Acquires the lock at `path`. `body` is empty, or has the acquire's options as JSON.
     ///
     /// # Errors
-    /// Errors of the connection, and any answer except a grant, with its text.
+    /// If the connection fails, or the response is not a grant. The error then includes the
+    /// response.
     pub async fn acquire(&mut self, path: &str, body: impl Into<Bytes>) -> Result<Lease, Error> {
         let (status, grant) = self.send(Method::POST, path, body).await?;
         let lease = Lease::read(&grant).filter(|_| status == StatusCode::OK);
         lease.ok_or_else(|| format!("acquire: {status} {}", String::from_utf8_lossy(&grant)).into())
     }
 
-    /// Releases a lock.
+    /// Releases the lease with the given id.
     ///
     /// # Errors
-    /// Errors of the connection, and any answer except 204, with its text.
+    /// If the connection fails, or the status is not 204. The error then includes the response.
     pub async fn release(&mut self, lease: &str) -> Result<(), Error> {
         let path = format!("/v1/leases/{lease}");
         let (status, answer) = self.send(Method::DELETE, &path, Bytes::new()).await?;
@@ -144,19 +149,20 @@ impl Connection {
         }
     }
 
-    /// Acquires and releases a lock.
+    /// Acquires a lock and releases it at once.
     ///
     /// # Errors
-    /// As [`Connection::acquire`] and [`Connection::release`].
+    /// See [`Self::acquire`] and [`Self::release`].
     pub async fn cycle(&mut self, path: &str, body: impl Into<Bytes>) -> Result<(), Error> {
         let lease = self.acquire(path, body).await?;
         self.release(&lease.id).await
     }
 
-    /// Acquires a lock that is bound to the stream.
+    /// Requests a lock that is bound to the returned stream. The grant arrives as an event, and
+    /// closing the stream releases the lock.
     ///
     /// # Errors
-    /// Errors of the connection, and any answer except a stream, with its text.
+    /// If the connection fails, or the status is not 200. The error then includes the response.
     pub async fn stream(self, path: &str, body: impl Into<Bytes>) -> Result<Stream, Error> {
         self.events(Method::POST, path, body.into()).await
     }
@@ -164,7 +170,7 @@ impl Connection {
     /// Subscribes to the events of a lease. Closing the stream does not release the lease.
     ///
     /// # Errors
-    /// Errors of the connection, and any answer except a stream, with its text.
+    /// If the connection fails, or the status is not 200. The error then includes the response.
     pub async fn watch(self, lease: &str) -> Result<Stream, Error> {
         let path = format!("/v1/leases/{lease}/events");
         self.events(Method::GET, &path, Bytes::new()).await
@@ -175,6 +181,7 @@ impl Connection {
         request
             .headers_mut()
             .insert("accept", "text/event-stream".parse()?);
+
         let answer = self.sender.send_request(request).await?;
         if answer.status() == StatusCode::OK {
             return Ok(Stream {
@@ -183,6 +190,7 @@ impl Connection {
                 _connection: self,
             });
         }
+
         let status = answer.status();
         let text = answer.into_body().collect().await?.to_bytes();
         Err(format!("stream: {status} {}", String::from_utf8_lossy(&text)).into())
@@ -190,12 +198,13 @@ impl Connection {
 }
 
 impl Stream {
-    /// The name and data of the next event; none at the end of the stream.
+    /// Returns the name and data of the next event, or `None` at the end of the stream.
     ///
     /// # Errors
-    /// Errors of the connection.
+    /// If the connection fails.
     pub async fn next(&mut self) -> Result<Option<(String, String)>, Error> {
         loop {
+            // An empty line terminates a block. Blocks without an event name are skipped.
             if let Some(end) = self.rest.windows(2).position(|bytes| bytes == b"\n\n") {
                 let block: Vec<u8> = self.rest.drain(..end + 2).collect();
                 let block = String::from_utf8(block)?;
@@ -208,6 +217,7 @@ impl Stream {
                 }
                 continue;
             }
+
             match self.body.frame().await {
                 None => return Ok(None),
                 Some(frame) => {
@@ -221,7 +231,8 @@ impl Stream {
 }
 
 impl Lease {
-    /// Parses a grant by searching for its fields, so that measurements do not include a JSON parser.
+    /// Extracts the lease from the body of a grant, or returns `None` if a field is missing. It
+    /// uses substring searches, so that benchmarks do not measure a JSON parser.
     pub fn read(grant: &[u8]) -> Option<Self> {
         let text = str::from_utf8(grant).ok()?;
         let after = |name: &str| text.split_once(name).map(|(_, rest)| rest);
@@ -231,6 +242,7 @@ impl Lease {
                 .parse()
                 .ok()
         };
+
         Some(Self {
             id: after(r#""leaseId":""#)?.split_once('"')?.0.to_owned(),
             token: number(r#""fencingToken":"#)?,
@@ -251,6 +263,7 @@ mod tests {
             token: 7168,
             expires_in_ms: 9898,
         };
+
         assert_eq!(Lease::read(grant), Some(lease));
         assert_eq!(Lease::read(br#"{"code":"held"}"#), None);
     }

@@ -1,12 +1,14 @@
-//! Applications that use locks in all supported ways, while sidecars and servers are killed, paused and disconnected.
+//! A fault-injection test: simulated applications use locks in all supported ways, while sidecars
+//! and servers are killed, paused and disconnected.
 //!
 //! * [`plan`]: the faults of a round, generated from a seed.
-//! * `turn`, `worker`: the application and its operations.
-//! * `bed`, `strike`, `failover`, `callers`: the processes, and the execution of faults.
-//! * `stage`: the clock, the protected resources and the [`history`], which [`judge`] checks.
+//! * `worker`, `operation`: the simulated application and its lock operations.
+//! * `harness`: the servers, the sidecars and the proxies between them.
+//! * `inject`, `failover`, `caller_faults`: the injection of faults.
+//! * `round`: the clock, the protected resources and the [`history`] of one round.
 //!
-//! Each key protects a number that is read and written back after a pause, so that two concurrent holders lose an
-//! update unless the resource compares tokens.
+//! Each key protects a counter, which a holder reads, and writes back incremented after a pause.
+//! Two concurrent holders therefore lose an update, unless the resource checks fencing tokens.
 
 use std::{collections::BTreeMap, fmt, fs, path::Path, time::Duration};
 
@@ -41,13 +43,14 @@ mod strike;
 mod turn;
 mod worker;
 
-/// The time before the first fault, long enough to test whether tries on a free key are granted.
+/// The fault-free time at the start of a round. It is long enough to test that try-locks on a free
+/// key are granted.
 const QUIET: Duration = Duration::from_secs(4);
-/// Minimum number of tries on free keys in a round.
+/// Minimum number of try-locks on free keys for a round to be meaningful.
 const FREE_TRIES: usize = 2;
-/// Maximum number of violations of one kind in a report.
+/// Maximum number of violations of one kind that a report prints.
 const SHOWN: usize = 12;
-/// The roles of the workers at each sidecar. Two of them poll the same key.
+/// The roles of the workers at each sidecar. The two pollers use the same key.
 const ROLES: [[Role; 6]; SIDECARS] = {
     use Role::{Keeper, Poller, Rival};
     [
@@ -57,7 +60,7 @@ const ROLES: [[Role; 6]; SIDECARS] = {
     ]
 };
 
-/// Servers and sidecars for consecutive rounds.
+/// Runs consecutive rounds of faults against one set of servers and sidecars.
 pub struct Nemesis {
     bed: Bed,
     rounds: u32,
@@ -66,20 +69,21 @@ pub struct Nemesis {
 /// The results of a round.
 #[derive(Debug)]
 pub struct Report {
-    /// Its plan.
+    /// The plan that the round executed.
     pub plan: Plan,
-    /// The statistics.
+    /// Counts of the operations and faults in the round's history.
     pub tally: Tally,
-    /// The number of tries on a free key without a recent fault, which must be granted.
+    /// The number of try-locks on a free key with no recent fault. These must be granted.
     pub free_tries: usize,
-    /// The duration.
+    /// How long the round took.
     pub time: Duration,
-    /// The violations.
+    /// The violations that the checker found. The round has failed if there are any.
     pub violations: Vec<Violation>,
 }
 
 impl Nemesis {
-    /// Starts servers and sidecars. Without `packets`, faults delay data instead of dropping packets.
+    /// Starts the servers and sidecars. If `packets` is `None`, the faults that would drop packets
+    /// delay data instead.
     ///
     /// # Panics
     /// If a process does not start.
@@ -90,21 +94,27 @@ impl Nemesis {
         }
     }
 
-    /// Runs a round with new keys, and writes its history to the folder.
+    /// Runs one round on fresh keys, writes its history to a file in `dir`, and checks the history.
+    ///
+    /// `fencing_enabled` sets whether the protected resources reject writes with stale tokens.
     ///
     /// # Panics
-    /// If a server or sidecar does not restart, or the folder cannot be written.
+    /// If a server or sidecar does not restart, or the directory is not writable.
     pub async fn play(&mut self, plan: Plan, are_fenced: bool, folder: &Path) -> Report {
         let stage = Stage::new(are_fenced);
         self.rounds += 1;
+
         let stop = watch::Sender::new(false);
         let mut workers = self.workers(&plan, &stage, &stop);
         workers.spawn(stage.clone().watch_machine(stop.subscribe()));
+
         sleep(QUIET).await;
         self.bed.strike(&plan, &stage).await;
+
         stop.send_replace(true);
         while workers.join_next().await.is_some() {}
         self.seek_all(&stage).await;
+
         let history = stage.history();
         let backend = self.bed.backend;
         write(
@@ -112,6 +122,7 @@ impl Nemesis {
             &format!("{backend}-{}-{:?}", plan.seed, plan.level),
             &history,
         );
+
         Report {
             tally: history::tally(&history),
             violations: judge(&history, plan.level),
@@ -142,10 +153,12 @@ impl Nemesis {
         workers
     }
 
-    /// Checks that every key can be acquired after the faults, once abandoned leases have expired and restarted nodes
-    /// count again.
+    /// Checks that every key can be acquired after the faults, and records those that cannot as
+    /// stuck. The timeout leaves time for leaked leases to expire and for restarted Redlock nodes
+    /// to count towards the quorum again.
     async fn seek_all(&self, stage: &Stage) {
         let patience = MAX_HOLD + self.bed.backend.max_ttl() + Duration::from_secs(3);
+
         let mut seekers = JoinSet::new();
         for (place, key) in stage.keys().into_iter().enumerate() {
             let sidecar = place % SIDECARS;
@@ -156,22 +169,26 @@ impl Nemesis {
                     .map_err(|error| (key, error))
             });
         }
+
         while let Some(sought) = seekers.join_next().await {
-            if let Err((key, answer)) = sought.expect("seekers do not fail") {
+            if let Err((key, answer)) = sought.expect("the acquire task does not panic") {
                 stage.note(SIDECARS, u32::MAX, What::Stuck { key, answer });
             }
         }
     }
 }
 
-/// Acquires and releases a key, and retries while it is refused.
+/// Acquires and releases a key, retrying until `max_wait` has passed. Returns the last error if no
+/// attempt succeeds.
 async fn seek(address: std::net::SocketAddr, key: &str, patience: Duration) -> Result<(), String> {
+    // Contenders' keys have the form `round/policy/name`. All other keys use the plain policy.
     let policy = key
         .split('/')
         .nth(1)
         .filter(|name| *name == turn::IDLE)
         .unwrap_or(turn::PLAIN);
-    let mut last = "no answer".to_owned();
+
+    let mut last = "no response".to_owned();
     let asking = async {
         loop {
             let asked = async {
@@ -181,12 +198,13 @@ async fn seek(address: std::net::SocketAddr, key: &str, patience: Duration) -> R
                     .send(Method::POST, &path, r#"{"wait":"2s"}"#)
                     .await?;
                 if status == StatusCode::OK {
-                    let lease = crate::http::Lease::read(&answer).ok_or("a grant has an id")?;
+                    let lease = crate::http::Lease::read(&answer).ok_or("the grant has no id")?;
                     connection.release(&lease.id).await?;
                     return Ok(());
                 }
                 Err::<(), crate::http::Error>(String::from_utf8_lossy(&answer).into())
             };
+
             match asked.await {
                 Ok(()) => return,
                 Err(error) => last = error.to_string(),
@@ -194,19 +212,24 @@ async fn seek(address: std::net::SocketAddr, key: &str, patience: Duration) -> R
             sleep(Duration::from_millis(100)).await;
         }
     };
+
     let is_had = timeout(patience, asking).await.is_ok();
     if is_had { Ok(()) } else { Err(last) }
 }
 
 fn write(folder: &Path, name: &str, history: &[Entry]) {
-    fs::create_dir_all(folder).expect("the folder can be written");
+    fs::create_dir_all(folder).expect("the directory is writable");
     let path = folder.join(format!("{name}.jsonl"));
-    fs::write(path, history::to_json_lines(history)).expect("the folder can be written");
+    fs::write(path, history::to_json_lines(history)).expect("the directory is writable");
 }
 
 impl Report {
-    /// Whether the round was meaningful: a fault had an effect, late writes were refused and, unless the machine was too
-    /// busy, enough work was done and tries met free keys. Short rounds in which servers lose data have weaker criteria.
+    /// Returns whether the round tested enough for a pass to mean something.
+    ///
+    /// At least one acquire must have been granted, and at least one must have failed because of a
+    /// fault. Lossy rounds are short and need no more than that. In other rounds, a resource must
+    /// also have rejected a late write and, unless the machine stalled, there must have been enough
+    /// grants, writes and try-locks on free keys.
     pub fn has_teeth(&self) -> bool {
         let Tally {
             granted,
@@ -216,8 +239,10 @@ impl Report {
             busy,
             ..
         } = self.tally;
+
         let is_short = self.plan.level < Level::Exclusion;
         let has_worked = busy > 0 || granted > 50 && applied > 50 && self.free_tries >= FREE_TRIES;
+
         failed > 0 && granted > 0 && (is_short || refused > 0 && has_worked)
     }
 }
@@ -231,6 +256,7 @@ impl fmt::Display for Report {
             time,
             violations,
         } = self;
+
         writeln!(
             f,
             "seed {} ({:?}), {} s: {tally:?}, {free_tries} tries on free keys",
@@ -239,16 +265,19 @@ impl fmt::Display for Report {
             time.as_secs()
         )?;
         writeln!(f, "  faults: {:?}", plan.faults)?;
+
         let mut by_kind: BTreeMap<&str, Vec<&Violation>> = BTreeMap::new();
         for violation in violations {
             by_kind.entry(violation.kind()).or_default().push(violation);
         }
+
         for (kind, found) in by_kind {
             writeln!(f, "  {kind}: {}", found.len())?;
             for violation in found.iter().take(SHOWN) {
                 writeln!(f, "    {violation}")?;
             }
         }
+
         Ok(())
     }
 }

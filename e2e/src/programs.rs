@@ -5,24 +5,29 @@ use std::{
     path::{Path, PathBuf},
 };
 
-/// The variable with the folder of Kubernetes' programs and helm, if it is not [`KUBERNETES`].
+/// The environment variable that overrides [`DEFAULT_KUBERNETES_DIR`].
 const FOLDER: &str = "PAWL_KUBERNETES";
-/// Where `make needs` installs the newest version of them.
+
+/// Where `make needs` installs the newest version of the Kubernetes binaries and helm.
 const KUBERNETES: &str = "target/programs/kubernetes/bin";
 
-/// The folder of Kubernetes' programs, helm and coredns.
+/// The directory that contains the Kubernetes binaries, helm and coredns.
 pub fn kubernetes() -> PathBuf {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
     root.join(var_os(FOLDER).map_or_else(|| KUBERNETES.into(), PathBuf::from))
 }
 
-/// The path of a program: of this workspace, built with the running one; of Kubernetes; a server of buckets; or installed on the machine.
+/// Finds a program by name.
+///
+/// Searches this workspace's build output, the Kubernetes binaries, the bucket servers, `PATH`,
+/// `/usr/sbin` and `/sbin`, in that order.
 pub fn find(name: &str) -> Option<PathBuf> {
     let running = current_exe().unwrap_or_default();
-    // A test runs in a folder below that of the programs.
+    // A test binary is in `deps/`, one level below the workspace's other binaries.
     let built = running.ancestors().skip(1).take(2).map(Path::to_owned);
     let installed = var_os("PATH").unwrap_or_default();
     let system = ["/usr/sbin", "/sbin"].map(PathBuf::from);
+
     built
         .chain([kubernetes(), kubernetes().join("../../buckets/bin")])
         .chain(split_paths(&installed))

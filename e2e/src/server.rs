@@ -1,5 +1,5 @@
-//! Real servers for tests: on free ports of the loopback interface, each with its own folder. They always end with the
-//! test process.
+//! Real servers for tests. Each one listens on free loopback ports and has its own directory. A
+//! server never outlives the test process.
 
 pub mod bucket;
 pub mod certs;
@@ -26,10 +26,11 @@ pub mod zookeeper;
 pub use ports::free_port;
 pub use process::{Process, Program};
 
-/// How many keys a test of unused keys takes: `PAWL_DISTINCT_KEYS`, or some thousands.
+/// The number of distinct keys to lock in tests that check the cleanup of unused keys:
+/// `PAWL_DISTINCT_KEYS`, or 2,000 by default.
 ///
 /// # Panics
-/// If the variable is no number.
+/// If the variable is not a number.
 pub fn distinct_keys() -> u32 {
     let wanted = std::env::var("PAWL_DISTINCT_KEYS").ok();
     wanted.map_or(2_000, |keys| {

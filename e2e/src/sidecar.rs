@@ -1,4 +1,4 @@
-//! Sidecars as processes for tests.
+//! Runs sidecars as child processes for tests and benchmarks.
 
 use std::{
     ffi::OsString,
@@ -20,24 +20,26 @@ use crate::{
     server::{Process, Program, free_port},
 };
 
-/// The variable with the path of another sidecar than the one that was built with the tests: a script that measures it.
+/// If a sidecar's `environment` has this variable, its value is the program to run instead of the
+/// `pawl-sidecar` that was built with the tests. Benchmarks use it for a wrapper script that
+/// measures the sidecar.
 pub const PROGRAM: &str = "PAWL_TEST_SIDECAR";
 
-/// The name of the policy in every sidecar.
+/// The name of the policy that is generated for a sidecar that is started from a `spec`.
 pub const POLICY: &str = "test";
 
-/// How long a sidecar may take to become ready, on a busy machine.
+/// How long a sidecar may take to become ready. It allows for a busy machine.
 const PATIENCE: Duration = Duration::from_secs(20);
 
-/// A running sidecar with one policy. Dropping it ends the process.
+/// A running sidecar. Dropping it kills the process.
 #[derive(Debug)]
 pub struct Sidecar {
     process: Process,
-    /// The address of its API.
+    /// The address of the lock API.
     pub api: SocketAddr,
-    /// The address of its admin server.
+    /// The address of the admin server, which serves probes and metrics.
     pub admin: SocketAddr,
-    /// The time from the start of the process until it was ready.
+    /// How long the process took to become ready after its latest start.
     pub ready_after: Duration,
     arguments: Vec<String>,
     environment: Vec<(String, OsString)>,
@@ -45,30 +47,32 @@ pub struct Sidecar {
 }
 
 impl Sidecar {
-    /// Starts a sidecar with a policy of this `spec`, and waits until it is ready.
+    /// Starts a sidecar whose only policy has the given `spec`, and waits until it is ready.
     ///
     /// # Panics
-    /// If it does not start or is not ready within 20 s.
+    /// If the sidecar does not start, or is not ready within 20 s.
     pub async fn start(spec: &Value) -> Self {
         Self::start_as("sidecar", spec).await
     }
 
-    /// The same with an identity.
+    /// Like [`Self::start`], but with the given `--identity`.
     ///
     /// # Panics
-    /// As [`Sidecar::start`].
+    /// See [`Self::start`].
     pub async fn start_as(identity: &str, spec: &Value) -> Self {
         Self::start_in(&[], identity, spec).await
     }
 
-    /// The same with additional environment variables, such as `KUBECONFIG`.
+    /// Like [`Self::start_with_identity`], but with additional environment variables, such as
+    /// `KUBECONFIG`.
     ///
     /// # Panics
-    /// As [`Sidecar::start`].
+    /// See [`Self::start`].
     pub async fn start_in(environment: &[(&str, OsString)], identity: &str, spec: &Value) -> Self {
-        let folder = TempDir::with_prefix("pawl-sidecar-").expect("the folder can be created");
+        let folder = TempDir::with_prefix("pawl-sidecar-").expect("the directory can be created");
         let policies = folder.path().join("policies");
-        fs::create_dir(&policies).expect("the folder can be created");
+        fs::create_dir(&policies).expect("the directory can be created");
+
         let document = json!({
             "apiVersion": "pawl.dev/v1alpha1",
             "kind": "LockPolicy",
@@ -76,20 +80,22 @@ impl Sidecar {
             "spec": spec,
         });
         fs::write(policies.join("policy.json"), document.to_string())
-            .expect("the folder can be written");
+            .expect("the directory is writable");
+
         Self::launch(environment, identity, folder, &policies).await
     }
 
-    /// Starts a sidecar with an existing directory of policies.
+    /// Starts a sidecar that reads its policies from an existing directory, and waits until it is
+    /// ready.
     ///
     /// # Panics
-    /// As [`Sidecar::start`].
+    /// See [`Self::start`].
     pub async fn start_with(
         environment: &[(&str, OsString)],
         identity: &str,
         policies: &Path,
     ) -> Self {
-        let folder = TempDir::with_prefix("pawl-sidecar-").expect("the folder can be created");
+        let folder = TempDir::with_prefix("pawl-sidecar-").expect("the directory can be created");
         Self::launch(environment, identity, folder, policies).await
     }
 
@@ -100,9 +106,12 @@ impl Sidecar {
         policies: &Path,
     ) -> Self {
         let address = || SocketAddr::from((Ipv4Addr::LOCALHOST, free_port()));
-        let (api, admin) = (address(), address());
+        let api = address();
+        let admin = address();
+
         let policies = policies.display().to_string();
-        let (listen, admin_at) = (api.to_string(), admin.to_string());
+        let listen = api.to_string();
+        let admin_at = admin.to_string();
         let arguments = [
             "--policies",
             &policies,
@@ -114,6 +123,7 @@ impl Sidecar {
             identity,
         ];
         let arguments: Vec<_> = arguments.map(str::to_owned).into();
+
         let start = Clock::system().now();
         let mut sidecar = Self {
             process: run(&arguments, environment, folder.path()),
@@ -131,13 +141,14 @@ impl Sidecar {
         sidecar
     }
 
-    /// Kills it if it is still running, and restarts it with the same policies and addresses, as a kubelet restarts a
-    /// container.
+    /// Kills the sidecar if it is still running, and starts it again with the same policies and
+    /// addresses, as the kubelet restarts a container.
     ///
     /// # Panics
-    /// As [`Sidecar::start`].
+    /// See [`Self::start`].
     pub async fn start_again(&mut self) {
         self.process.kill();
+
         let environment: Vec<_> = self
             .environment
             .iter()
@@ -153,7 +164,7 @@ impl Sidecar {
         while !self.is_ready().await {
             assert!(
                 !self.process.has_ended(),
-                "the sidecar ended: {}",
+                "the sidecar exited: {}",
                 self.log()
             );
             let waited = clock.now().saturating_since(start);
@@ -164,85 +175,89 @@ impl Sidecar {
             );
             tokio::time::sleep(Duration::from_micros(500)).await;
         }
+
         self.ready_after = clock.now().saturating_since(start);
     }
 
-    /// Whether it is ready and its API can be reached.
+    /// Returns whether `/readyz` succeeds and the API accepts connections.
     async fn is_ready(&self) -> bool {
         let Ok(mut admin) = Connection::open(self.admin).await else {
             return false;
         };
+
         let answer = admin.send(Method::GET, "/readyz", Bytes::new()).await;
         matches!(answer, Ok((StatusCode::OK, _))) && Connection::open(self.api).await.is_ok()
     }
 
-    /// The URL of the API.
+    /// Returns the base URL of the lock API, without a trailing slash.
     pub fn url(&self) -> String {
         format!("http://{}", self.api)
     }
 
-    /// The path of a key's lock.
+    /// Returns the API path of the lock on `key` under [`POLICY_NAME`].
     pub fn lock(key: &str) -> String {
         format!("/v1/locks/{POLICY}/{key}")
     }
 
-    /// A connection to the API.
+    /// Opens a new connection to the lock API.
     ///
     /// # Errors
-    /// Errors of the socket.
+    /// If the connection fails.
     pub async fn connect(&self) -> Result<Connection, Error> {
         Connection::open(self.api).await
     }
 
-    /// Its process id.
+    /// Returns the sidecar's process id, which changes with each restart.
     pub fn id(&self) -> i32 {
         self.process.id()
     }
 
-    /// Sends it a signal.
+    /// Sends a signal to the process.
     pub fn signal(&self, signal: Signal) {
         self.process.signal(signal);
     }
 
-    /// Kills it (SIGKILL) and waits until it has ended.
+    /// Kills the process with SIGKILL and waits until it has exited.
     pub fn kill(&self) {
         self.process.kill();
     }
 
-    /// Whether its process has ended.
+    /// Returns whether the process has exited.
     pub fn has_ended(&self) -> bool {
         self.process.has_ended()
     }
 
-    /// Its log.
+    /// Returns what the sidecar has logged so far.
     pub fn log(&self) -> String {
         self.process.log()
     }
 
-    /// Its resident memory, in bytes.
+    /// Returns the size of the process's resident memory (`VmRSS`).
     ///
     /// # Panics
-    /// If the process has ended.
+    /// If the process has exited.
     pub fn resident(&self) -> u64 {
         self.memory("VmRSS:")
     }
 
-    /// The part of [`Self::resident`] in bytes that is not a copy of files, such as the program.
+    /// Returns the part of [`Self::resident_bytes`] that is not backed by a file such as the
+    /// executable (`RssAnon`).
     ///
     /// # Panics
-    /// If the process has ended.
+    /// If the process has exited.
     pub fn anonymous(&self) -> u64 {
         self.memory("RssAnon:")
     }
 
+    /// Reads a memory size from `/proc/<pid>/status`, and converts it to bytes.
     fn memory(&self, field: &str) -> u64 {
-        let status =
-            fs::read_to_string(format!("/proc/{}/status", self.id())).expect("the process runs");
+        let status = fs::read_to_string(format!("/proc/{}/status", self.id()))
+            .expect("the process is running");
         let line = status.lines().find_map(|line| line.strip_prefix(field));
         let kibibytes = line
             .and_then(|rest| rest.split_whitespace().next())
-            .expect("Linux tells it");
-        kibibytes.parse::<u64>().expect("a number") * 1024
+            .expect("the status file has the field");
+        kibibytes.parse::<u64>().expect("the size is a number") * 1024
     }
 }
 
@@ -253,5 +268,6 @@ fn run(arguments: &[String], environment: &[(&str, OsString)], folder: &Path) ->
         name: other.map_or("pawl-sidecar", |path| path.leak()),
         install: "cargo build --workspace --bins",
     };
+
     Process::start(program, arguments, environment, None, &folder.join("log"))
 }

@@ -1,7 +1,7 @@
-//! Measures for how long a busy machine keeps threads from running.
+//! Measures how long a busy machine keeps threads from running.
 //!
-//! A test widens its bounds for speed by this time, and never those for safety. So it is strict on an idle machine, and does not fail on a
-//! busy one.
+//! A test adds this time to its performance bounds, but never to its safety bounds. The test is
+//! then strict on an idle machine, and does not fail spuriously on a busy one.
 
 use std::{
     sync::{
@@ -14,18 +14,21 @@ use std::{
 
 use pawl_kit::clock::Clock;
 
-/// How long the measuring thread sleeps. It counts as stalled if it wakes more than this much too late.
+/// How long the measuring thread sleeps. A wake-up that is late by more than this counts as a
+/// stall.
 const SLEEP: Duration = Duration::from_millis(2);
 
+/// The total duration of all stalls so far, in microseconds.
 static STALLED_US: AtomicU64 = AtomicU64::new(0);
 
-/// The measuring thread, which ends with the process.
+/// The measuring thread, which runs until the process exits.
 static METER: LazyLock<thread::JoinHandle<()>> = LazyLock::new(|| {
     thread::spawn(|| {
         let clock = Clock::system();
         loop {
             let before = clock.now();
             thread::sleep(SLEEP);
+
             let late = clock.now().saturating_since(before).saturating_sub(SLEEP);
             if late > SLEEP {
                 let micros = u64::try_from(late.as_micros()).unwrap_or(u64::MAX);
@@ -35,18 +38,19 @@ static METER: LazyLock<thread::JoinHandle<()>> = LazyLock::new(|| {
     })
 });
 
-/// The stalls since an instant.
+/// Adds up the machine's stalls from the moment the meter is started.
 #[derive(Clone, Copy, Debug)]
 pub struct Stalls(u64);
 
 impl Stalls {
-    /// Begins to count.
+    /// Starts a measurement. The first call also spawns the measuring thread.
     pub fn from_now() -> Self {
         LazyLock::force(&METER);
         Self(STALLED_US.load(Ordering::Relaxed))
     }
 
-    /// Their sum. Prints it unless it is zero.
+    /// Returns the total duration of the stalls since [`Self::start`], and prints it unless it is
+    /// zero.
     pub fn sum(self) -> Duration {
         let sum = Duration::from_micros(STALLED_US.load(Ordering::Relaxed) - self.0);
         if !sum.is_zero() {

@@ -1,4 +1,4 @@
-//! A key that moves from one sidecar to a waiter at another.
+//! Measures how long it takes to hand a key over from one sidecar to a waiter at another.
 
 use std::time::Duration;
 
@@ -15,30 +15,34 @@ use crate::{
     peers::Peer,
 };
 
-/// By then the waiter is queued.
+/// How long the holder waits before releasing, so that the waiter has time to queue.
 const QUEUED: Duration = Duration::from_millis(5);
 const KEY: &str = "moving";
 
-/// A client of one lock.
+/// A client that can acquire and release the contended key.
 pub(super) trait Holder {
-    /// Waits for the lock and keeps it.
+    /// Waits for the lock and keeps holding it.
     async fn hold(&mut self) -> Result<(), Error>;
-    /// Releases it.
+
+    /// Releases the lock.
     async fn free(&mut self) -> Result<(), Error>;
 }
 
-/// A connection to a sidecar, and the lease.
-struct Client(Caller, String);
+/// A connection to a sidecar, with the id of the lease that it acquired last.
+struct Client {
+    api: Caller,
+    lease_id: String,
+}
 
 impl Holder for Client {
     async fn hold(&mut self) -> Result<(), Error> {
         let path = Sidecar::lock(KEY);
-        self.1 = self.0.acquire(&path, r#"{"wait":"30s"}"#).await?.id;
+        self.lease_id = self.api.acquire(&path, r#"{"wait":"30s"}"#).await?.id;
         Ok(())
     }
 
     async fn free(&mut self) -> Result<(), Error> {
-        self.0.release(&self.1).await
+        self.api.release(&self.lease_id).await
     }
 }
 
@@ -62,19 +66,22 @@ impl Holder for Peer {
     }
 }
 
-/// Compares two sidecars with this policy to two clients of the reference.
+/// Compares the handover between two sidecars that use `spec` with the handover between two
+/// reference clients.
 pub(super) async fn measure(
     bench: &mut Bench,
     row: &str,
     spec: &Value,
     (name, mut theirs): (&str, [impl Holder; 2]),
 ) -> Result<(), Error> {
-    let (a, b) = (
-        Sidecar::start_as("a", spec).await,
-        Sidecar::start_as("b", spec).await,
-    );
-    let mut ours =
-        [Caller::of(&a).await?, Caller::of(&b).await?].map(|caller| Client(caller, String::new()));
+    let a = Sidecar::start_as("a", spec).await;
+    let b = Sidecar::start_as("b", spec).await;
+    let connections = [Caller::of(&a).await?, Caller::of(&b).await?];
+    let mut ours = connections.map(|api| Client {
+        api,
+        lease_id: String::new(),
+    });
+
     let round = bench.effort.round;
     let reference = (name, async || handovers(&mut theirs, round).await);
     bench
@@ -87,11 +94,13 @@ pub(super) async fn measure(
         .await
 }
 
-/// The median time from the start of a release to the grant of the waiter, in µs.
+/// Passes the lock back and forth for one round. Returns the median time from the start of a
+/// release to the waiter's grant, in µs.
 async fn handovers(pair: &mut [impl Holder; 2], round: Duration) -> Result<f64, Error> {
     let clock = Clock::system();
     let [holder, waiter] = pair;
     let mut times = Vec::new();
+
     holder.hold().await?;
     let end = clock.now().saturating_add(round);
     while times.is_empty() || clock.now() < end {
@@ -105,10 +114,12 @@ async fn handovers(pair: &mut [impl Holder; 2], round: Duration) -> Result<f64, 
             holder.free().await?;
             Ok(start)
         };
+
         let (granted, released) = tokio::try_join!(granted, released)?;
         times.push(granted.saturating_since(released).as_secs_f64() * 1e6);
         std::mem::swap(holder, waiter);
     }
+
     holder.free().await?;
     Ok(median(&mut times))
 }

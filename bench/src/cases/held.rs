@@ -1,4 +1,4 @@
-//! Ten thousand locks that one sidecar holds for a while: what their renewals cost the server.
+//! Measures the load on the server from renewing 10,000 locks that one sidecar holds.
 
 use std::{collections::HashMap, fs, ops::Range, time::Duration};
 
@@ -23,10 +23,11 @@ use crate::{
 };
 
 const CONNECTIONS: usize = 16;
-/// The renewals of a lock in one ttl.
+
+/// How many times a lock is renewed within one ttl.
 const RENEWALS: f64 = 3.0;
 
-/// The failure of one server does not keep the others from being measured.
+/// Measures every kind of server, even if one of them fails.
 pub(super) async fn measure(bench: &mut Bench) -> Result<(), Error> {
     let ended = [
         on_redis(bench).await,
@@ -34,6 +35,7 @@ pub(super) async fn measure(bench: &mut Bench) -> Result<(), Error> {
         on_etcd(bench).await,
         on_zookeeper(bench).await,
     ];
+
     let errors = ended.into_iter().filter_map(Result::err);
     let errors: Vec<_> = errors.map(|error| error.to_string()).collect();
     if errors.is_empty() {
@@ -62,7 +64,8 @@ async fn on_zookeeper(bench: &mut Bench) -> Result<(), Error> {
     requests(bench, "zookeeper-held", spec, async || zookeeper.writes()).await
 }
 
-/// `count` returns how many requests the server has received so far.
+/// Records the server's requests per second while the locks are held. `count` returns how many
+/// requests the server has received so far.
 async fn requests(
     bench: &mut Bench,
     row: &str,
@@ -72,33 +75,41 @@ async fn requests(
     let ttl = bench.effort.ttl;
     let sidecar = start(spec, ttl).await;
     let leases = hold(&sidecar, 0..bench.effort.held).await?;
-    // The first renewals are as irregular as the grants, and each may write its lock once.
+
+    // Skip the first renewals. They are spread out like the grants, and each may write its lock
+    // once.
     sleep(ttl).await;
     let before = count().await;
     sleep(ttl).await;
     let a_second = float(count().await - before) / ttl.as_secs_f64();
+
     release(&sidecar, &leases).await?;
     bench.record(row, Figure::new(a_second, ""))
 }
 
-/// The server also works for a single lock. The figure is the rest, in steps of 10 ms, because less is noise.
+/// Records the extra CPU time that a renewal of all locks costs Postgres, compared with a renewal
+/// of one lock. The result is rounded to 10 ms, because smaller differences are noise.
 async fn on_postgres(bench: &mut Bench) -> Result<(), Error> {
     let ttl = bench.effort.ttl;
     let (server, spec) = postgres::start("Advisory");
     let sidecar = start(spec, ttl).await;
+
     let mut leases = hold(&sidecar, 0..1).await?;
     sleep(ttl / 2).await;
     let one = millis_spent(&server, ttl).await / RENEWALS;
+
     leases.extend(hold(&sidecar, 1..bench.effort.held).await?);
     sleep(ttl).await;
     let all = millis_spent(&server, ttl).await / RENEWALS;
     release(&sidecar, &leases).await?;
+
     let details = format!("{} ms; with one lock {}", number(all), number(one));
     let more = ((all - one).max(0.0) / 10.0).round() * 10.0;
     bench.record("postgres-held", Figure::new(more, details))
 }
 
-/// The CPU time of the server's processes during `period`. The first number in `/proc/<pid>/schedstat` has it in nanoseconds (Linux,
+/// Returns the CPU time, in ms, that the server's processes use during `period`. It is read from
+/// the first field of `/proc/<pid>/schedstat`, which is in nanoseconds (Linux,
 /// Documentation/scheduler/sched-stats.rst).
 async fn millis_spent(server: &PostgresServer, period: Duration) -> f64 {
     let so_far = || -> HashMap<String, f64> {
@@ -109,8 +120,10 @@ async fn millis_spent(server: &PostgresServer, period: Duration) -> f64 {
         });
         times.collect()
     };
+
     let before = so_far();
     sleep(period).await;
+
     let spent = so_far()
         .into_iter()
         .map(|(pid, nanos)| nanos - before.get(&pid).unwrap_or(&0.0));
@@ -122,10 +135,11 @@ async fn start(mut spec: Value, ttl: Duration) -> Sidecar {
     Sidecar::start(&spec).await
 }
 
-/// Acquires the keys with these numbers, and returns their leases.
+/// Acquires the keys with these numbers, and returns their lease ids.
 pub(super) async fn hold(sidecar: &Sidecar, keys: Range<u32>) -> Result<Vec<String>, Error> {
     let connections = (0..CONNECTIONS).map(async |first| {
-        let (mut caller, mut leases) = (Caller::of(sidecar).await?, Vec::new());
+        let mut caller = Caller::of(sidecar).await?;
+        let mut leases = Vec::new();
         for key in keys.clone().skip(first).step_by(CONNECTIONS) {
             let path = Sidecar::lock(&format!("held/{key}"));
             leases.push(caller.acquire(&path, "").await?.id);
@@ -135,7 +149,8 @@ pub(super) async fn hold(sidecar: &Sidecar, keys: Range<u32>) -> Result<Vec<Stri
     Ok(try_join_all(connections).await?.concat())
 }
 
-/// Fails if a lease was lost, because a figure of renewals that did not happen would be too good.
+/// Releases the leases. Fails if one was lost, because missing renewals would make the result look
+/// better than it is.
 async fn release(sidecar: &Sidecar, leases: &[String]) -> Result<(), Error> {
     let connections = leases
         .chunks(leases.len().div_ceil(CONNECTIONS))

@@ -1,4 +1,5 @@
-//! The instructions of Redis and of the sidecar for a fresh key, and of Redis for a renewal.
+//! Counts the instructions that Redis and the sidecar execute for a cycle with a fresh key, and
+//! that Redis executes for a renewal.
 
 use std::time::Duration;
 
@@ -26,18 +27,22 @@ use crate::{
 
 pub(super) async fn measure(bench: &mut Bench) -> Result<(), Error> {
     of_redis(bench).await?;
+
     let redis = RedisServer::start(RedisOptions::default());
     let [fresh, _] = callgrind::of_sidecar(&redis, bench.effort.cycles, &bench.folder).await?;
     bench.record("sidecar-cycle", Figure::new(fresh.instructions / 1e3, ""))
 }
 
-/// All instructions of the server's process count, also those that read requests and write replies.
+/// Counts all instructions of the Redis process, including those that read requests and write
+/// replies.
 async fn of_redis(bench: &mut Bench) -> Result<(), Error> {
-    let (folder, port) = (TempDir::with_prefix("pawl-bench-")?, free_port());
+    let folder = TempDir::with_prefix("pawl-bench-")?;
+    let port = free_port();
     let redis = start_redis(&folder, port).await?;
     let mut profiler = Profiler::new(folder.path(), redis.id());
     let sidecar = Sidecar::start(&redis_spec(port)).await;
     let mut caller = Caller::of(&sidecar).await?;
+
     let cycles = bench.effort.cycles;
     caller.run(cycles / 5, None).await?;
     let profile = bench.folder.join("redis-cycle.callgrind");
@@ -46,7 +51,8 @@ async fn of_redis(bench: &mut Bench) -> Result<(), Error> {
         .await?;
     bench.record("redis-cycle", Figure::new(cost.instructions / 1e3, ""))?;
 
-    // The sidecar renews a lease of 300 ms ten times a second. Its acquire and release count too, so that no pause of the profiler costs the lease.
+    // The sidecar renews a lease of 300 ms ten times a second. The acquire and the release are
+    // inside the profiled section, so that the pause for a dump cannot make the lease expire.
     let mut hold = async |renewals: u32| {
         let lease = caller
             .acquire(&Sidecar::lock("renewed"), r#"{"ttl":"300ms"}"#)
@@ -54,8 +60,10 @@ async fn of_redis(bench: &mut Bench) -> Result<(), Error> {
         sleep(Duration::from_millis(100) * renewals).await;
         caller.release(&lease.id).await
     };
-    // This one loads the script.
+
+    // Warm up, which loads the renewal script.
     hold(2).await?;
+
     let before = renewals(&sidecar).await?;
     let profile = bench.folder.join("redis-renewal.callgrind");
     let all = profiler
@@ -69,10 +77,11 @@ async fn of_redis(bench: &mut Bench) -> Result<(), Error> {
     )
 }
 
-/// The renewals that the sidecar has sent to its backend so far.
+/// Returns how many renewals the sidecar has sent to its backend so far.
 async fn renewals(sidecar: &Sidecar) -> Result<f64, Error> {
     let mut admin = Connection::open(sidecar.admin).await?;
     let (_, metrics) = admin.send(Method::GET, "/metrics", Bytes::new()).await?;
+
     let count = str::from_utf8(&metrics)?.lines().find_map(|line| {
         let series = line.strip_prefix("pawl_backend_request_seconds_count{")?;
         let (labels, count) = series.split_once("} ")?;
@@ -81,17 +90,20 @@ async fn renewals(sidecar: &Sidecar) -> Result<f64, Error> {
     Ok(count.ok_or("the sidecar has sent no renewal")?.parse()?)
 }
 
+/// Starts Redis under callgrind, and waits up to a minute for it to accept connections.
 async fn start_redis(folder: &TempDir, port: u16) -> Result<Process, Error> {
     let valgrind = Program {
         name: "valgrind",
         install: "apt-get install valgrind",
     };
-    // The periodic work of the server is rare, so that it hardly counts.
+
+    // `--hz 1` makes the server's periodic work rare enough to be negligible.
     let server = format!("redis-server --bind 127.0.0.1 --port {port} --hz 1 --dir");
     let mut arguments = callgrind::arguments(folder.path()).to_vec();
     arguments.extend(server.split(' ').map(str::to_owned));
     arguments.push(folder.path().display().to_string());
     let redis = Process::start(valgrind, arguments, &[], None, &folder.path().join("log"));
+
     for _ in 0..600 {
         if TcpStream::connect(("127.0.0.1", port)).await.is_ok() {
             return Ok(redis);

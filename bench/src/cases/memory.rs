@@ -1,4 +1,5 @@
-//! A sidecar on Redis: its memory when it is idle and when it has leases, the time until it is ready, and the size of its program.
+//! Measures a sidecar on Redis: its memory use with and without leases, its startup time and its
+//! binary size.
 
 use std::fs;
 
@@ -21,6 +22,7 @@ const MIB: f64 = 1024.0 * 1024.0;
 pub(super) async fn measure(bench: &mut Bench) -> Result<(), Error> {
     let redis = RedisServer::start(RedisOptions::default());
     let spec = redis_spec(redis.port());
+
     let mut ready = Vec::new();
     for _ in 0..bench.effort.rounds {
         ready.push(Sidecar::start(&spec).await.ready_after.as_secs_f64() * 1e3);
@@ -30,6 +32,7 @@ pub(super) async fn measure(bench: &mut Bench) -> Result<(), Error> {
     let sidecar = Sidecar::start(&spec).await;
     let program = fs::metadata(format!("/proc/{}/exe", sidecar.id()))?.len();
     bench.record("program", Figure::new(float(program) / 1e6, ""))?;
+
     let all = bench.effort.held;
     for (row, keys) in [
         ("memory-0", 0..0),
@@ -39,7 +42,8 @@ pub(super) async fn measure(bench: &mut Bench) -> Result<(), Error> {
         if !keys.is_empty() {
             hold(&sidecar, keys).await?;
         }
-        // By then the sidecar has checked its server, and renewed each lease.
+
+        // Give the sidecar time to check its server and to renew each lease.
         sleep(bench.effort.ttl / 2).await;
         let own = format!(
             "{} MiB without files",

@@ -1,4 +1,5 @@
-//! One connection to Postgres in both modes, against advisory locks by hand on the same server.
+//! Measures one connection to Postgres in both modes, against hand-written advisory locks on the
+//! same server.
 
 use pawl_e2e::{
     server::postgres::{PostgresOptions, PostgresServer},
@@ -28,6 +29,7 @@ pub(super) async fn measure(bench: &mut Bench) -> Result<(), Error> {
     )
     .await?;
     drop(sidecar);
+
     let reference = (
         "`pg_advisory_lock`",
         [by_hand, ByHand::open(&url(&server)).await?],
@@ -50,7 +52,8 @@ pub(super) async fn measure(bench: &mut Bench) -> Result<(), Error> {
     .await
 }
 
-/// A server that writes its commits to the disk, unlike those of tests, and the policy for it.
+/// Starts a server that, unlike those in tests, syncs its commits to disk. Returns it with a policy
+/// spec for it.
 pub(super) fn start(mode: &str) -> (PostgresServer, Value) {
     let server = PostgresServer::start(PostgresOptions {
         settings: vec![("fsync", "on".to_owned())],

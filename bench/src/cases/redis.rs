@@ -1,4 +1,4 @@
-//! One connection to Redis, against redsync on the same server.
+//! Measures one connection to Redis, against redsync on the same server.
 
 use std::{net::SocketAddr, path::Path};
 
@@ -17,8 +17,10 @@ pub(super) async fn measure(bench: &mut Bench) -> Result<(), Error> {
     let redis = RedisServer::start(RedisOptions::default());
     let address = SocketAddr::from(([127, 0, 0, 1], redis.port()));
     let folder = TempDir::with_prefix("pawl-bench-")?;
+
     near(bench, address, &folder.path().join("pawl.sock")).await?;
     far(bench, address).await?;
+
     let redsync = || Peer::go(bench, "redsync", &address.to_string());
     let reference = ("redsync", [redsync()?, redsync()?]);
     handover::measure(
@@ -30,22 +32,25 @@ pub(super) async fn measure(bench: &mut Bench) -> Result<(), Error> {
     .await
 }
 
-/// Pawl's clients use the Unix socket of the sidecar.
+/// Measures against a local Redis. Pawl's clients use the sidecar's Unix socket.
 async fn near(bench: &mut Bench, redis: SocketAddr, socket: &Path) -> Result<(), Error> {
     let environment = [("PAWL_SOCKET", socket.into())];
     let _sidecar = Sidecar::start_in(&environment, "sidecar", &redis_spec(redis.port())).await;
     let mut redsync = Peer::go(bench, "redsync", &redis.to_string())?;
+
     let mut lean = Caller::open(&Address::Unix(socket.to_owned())).await?;
     against(bench, "redis", &mut lean, "redsync", &mut redsync).await?;
+
     let mut file = Peer::go_client_file(bench, socket)?;
     against(bench, "go", &mut file, "redsync", &mut redsync).await
 }
 
-/// Both sides reach Redis over a relay that delays them.
+/// Measures with both sides reaching Redis through a relay that adds latency.
 async fn far(bench: &mut Bench, redis: SocketAddr) -> Result<(), Error> {
     let (relay, _process) = delay::start(redis).await?;
     let sidecar = Sidecar::start(&redis_spec(relay.port())).await;
     let mut redsync = Peer::go(bench, "redsync", &relay.to_string())?;
+
     against(
         bench,
         "far",

@@ -1,4 +1,4 @@
-//! One connection to etcd and to ZooKeeper, against the usual lock client of each.
+//! Measures one connection to etcd and to ZooKeeper, each against its standard lock client.
 
 use std::time::Duration;
 
@@ -21,6 +21,7 @@ pub(super) async fn etcd(bench: &mut Bench) -> Result<(), Error> {
     let (server, spec) = start_etcd();
     let sidecar = Sidecar::start(&spec).await;
     let mut peer = Peer::go(bench, "concurrency", &server.url())?;
+
     against(
         bench,
         "etcd",
@@ -36,20 +37,22 @@ pub(super) async fn zookeeper(bench: &mut Bench) -> Result<(), Error> {
     let sidecar = Sidecar::start(&spec).await;
     let mut peer = Peer::curator(bench, &format!("127.0.0.1:{}", server.port()))?;
     let mut caller = Caller::of(&sidecar).await?;
-    // Java compiles the code of server and client while it runs.
+
+    // Warm up the JIT compilers of the server and of the Java client.
     peer.run(bench.effort.cycles, None).await?;
     caller.run(bench.effort.cycles, None).await?;
+
     against(bench, "zookeeper", &mut caller, "Curator", &mut peer).await
 }
 
-/// A server and the policy for it.
+/// Starts etcd, and returns it with a policy spec for it.
 pub(super) fn start_etcd() -> (EtcdServer, Value) {
     let server = EtcdServer::start();
     let spec = spec(json!({ "etcd": { "endpoints": [server.url()] } }));
     (server, spec)
 }
 
-/// A server and the policy for it.
+/// Starts ZooKeeper, and returns it with a policy spec for it.
 pub(super) fn start_zookeeper() -> (ZookeeperServer, Value) {
     let server = ZookeeperServer::start(Duration::from_secs(2));
     let servers = [format!("127.0.0.1:{}", server.port())];

@@ -1,4 +1,4 @@
-//! The system calls of a cycle, counted by strace.
+//! Counts the system calls of a cycle with strace.
 
 use std::{fs, process::Stdio, time::Duration};
 
@@ -12,13 +12,15 @@ use crate::{Error, caller::Caller, cases::redis_spec, cycles::Cycles};
 
 const CYCLES: u32 = 5_000;
 
-/// The calls of a cycle with a fresh key, and with the same key.
+/// Counts the sidecar's system calls per cycle, with fresh keys and with the same key.
 pub(super) async fn count(redis: &RedisServer) -> Result<[f64; 2], Error> {
     let sidecar = Sidecar::start(&redis_spec(redis.port())).await;
     let mut caller = Caller::of(&sidecar).await?;
+
     let mut counts = [0.0; 2];
     for (count, key) in counts.iter_mut().zip(keys("calls")) {
         caller.run(100, key).await?;
+
         let output = NamedTempFile::new()?;
         let mut strace = Command::new("strace")
             .args(["-f", "-c", "-p", &sidecar.id().to_string(), "-o"])
@@ -28,7 +30,10 @@ pub(super) async fn count(redis: &RedisServer) -> Result<[f64; 2], Error> {
             .spawn()
             .map_err(|error| format!("strace: {error}"))?;
         wait_until_traced(sidecar.id()).await?;
+
         caller.run(CYCLES, key).await?;
+
+        // strace writes its summary when it is interrupted.
         let process = strace.id().map(u32::cast_signed).and_then(Pid::from_raw);
         kill_process(process.ok_or("strace has ended")?, Signal::INT)?;
         strace.wait().await?;
@@ -37,7 +42,8 @@ pub(super) async fn count(redis: &RedisServer) -> Result<[f64; 2], Error> {
     Ok(counts)
 }
 
-/// `TracerPid` in `/proc/<pid>/task/<tid>/status` is 0 without a tracer (proc(5)).
+/// Waits until strace has attached to every thread. `TracerPid` in `/proc/<pid>/task/<tid>/status`
+/// is 0 while there is no tracer (proc(5)).
 async fn wait_until_traced(pid: i32) -> Result<(), Error> {
     for _ in 0..500 {
         let mut tasks = fs::read_dir(format!("/proc/{pid}/task"))?;
@@ -53,7 +59,8 @@ async fn wait_until_traced(pid: i32) -> Result<(), Error> {
     Err("strace may not trace the sidecar: it needs the capability SYS_PTRACE".into())
 }
 
-/// The number of calls in the last line of the summary: `100.00 0.012 5 2400 12 total`, where the errors may be missing.
+/// Parses the number of calls from the summary's last line, such as `100.00 0.012 5 2400 12 total`.
+/// The errors column may be empty.
 fn total(summary: &str) -> Result<f64, Error> {
     let line = summary.lines().find(|line| line.ends_with(" total"));
     let calls = line.and_then(|line| line.split_whitespace().nth(3));
@@ -70,6 +77,7 @@ mod tests {
         let head = "% time     seconds  usecs/call     calls    errors syscall\n";
         let with = format!("{head}100.00    0.000311           2       120         7 total\n");
         let without = format!("{head}100.00    0.000311           2       120           total\n");
+
         for summary in [with, without] {
             assert!((total(&summary).unwrap() - 120.0).abs() < 1e-9);
         }

@@ -1,4 +1,4 @@
-//! The memory of ten thousand callers that wait for one key, each on its own connection.
+//! Measures the memory used by 10,000 callers that wait for one key, each on its own connection.
 
 use std::time::Duration;
 
@@ -11,10 +11,11 @@ use crate::{Error, bench::float};
 
 const WAITERS: u32 = 10_000;
 
-/// The resident memory for each waiter.
+/// Returns the sidecar's resident memory per waiter, in KB.
 pub(super) async fn kilobytes() -> Result<f64, Error> {
-    // The sidecar reserves some files for other things than callers.
+    // The sidecar reserves some file descriptors for purposes other than callers.
     raise_file_limit(2 * WAITERS)?;
+
     let spec = json!({
         "purpose": "Efficiency",
         "backend": { "memory": {} },
@@ -22,9 +23,11 @@ pub(super) async fn kilobytes() -> Result<f64, Error> {
         "keys": { "maxWaiters": WAITERS },
     });
     let sidecar = Sidecar::start(&spec).await;
+
     let path = Sidecar::lock("parked");
     let mut holder = Connection::open(sidecar.api).await?;
     holder.acquire(&path, Bytes::new()).await?;
+
     let before = sidecar.resident();
     let _parked = park(&sidecar, &mut holder, WAITERS).await?;
     Ok(float(sidecar.resident() - before) / f64::from(WAITERS) / 1e3)
@@ -41,12 +44,14 @@ async fn park(
     let request = format!(
         "POST {path} HTTP/1.1\r\nhost: {host}\r\ncontent-type: application/json\r\ncontent-length: 14\r\n\r\n{{\"wait\":\"10m\"}}"
     );
+
     let mut parked = Vec::new();
     for _ in 0..count {
         let mut stream = TcpStream::connect(sidecar.api).await?;
         stream.write_all(request.as_bytes()).await?;
         parked.push(stream);
     }
+
     until_waiting(holder, count).await?;
     Ok(parked)
 }
@@ -65,17 +70,19 @@ async fn until_waiting(connection: &mut Connection, count: u32) -> Result<(), Er
     Err(format!("the key does not have {count} waiters after a minute").into())
 }
 
-/// Raises the limit of open files, which the sidecars inherit.
+/// Raises the limit on open files, which the sidecars inherit.
 ///
 /// # Errors
-/// If the system allows less.
+/// Fails if the hard limit is lower than `files`.
 fn raise_file_limit(files: u32) -> Result<(), Error> {
     use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+
     let limit = getrlimit(Resource::Nofile);
     let wanted = Some(u64::from(files));
     if limit.maximum.is_some() && limit.maximum < wanted {
         return Err(format!("{files} open files are needed: raise `ulimit -Hn`").into());
     }
+
     Ok(setrlimit(
         Resource::Nofile,
         Rlimit {

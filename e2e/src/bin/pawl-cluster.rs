@@ -1,4 +1,5 @@
-//! Manages the test cluster: `pawl-cluster up | down | status | load-image ARCHIVE | images | archives`.
+//! Manages the test cluster: `pawl-cluster up | down | status | load-image ARCHIVE | images |
+//! archives`.
 
 use std::{path::PathBuf, process::ExitCode};
 
@@ -9,7 +10,8 @@ use pawl_e2e::cluster::{Family, Layout, Result, control, images, node};
 #[derive(Parser)]
 #[command(name = "pawl-cluster", version)]
 struct Arguments {
-    /// Its folder. Default: `target/cluster` of the sources that the program was built from.
+    /// The cluster's directory. Default: `target/cluster` in the checkout that this program was
+    /// built from.
     #[arg(long, global = true)]
     dir: Option<PathBuf>,
     #[command(subcommand)]
@@ -18,26 +20,26 @@ struct Arguments {
 
 #[derive(Subcommand)]
 enum Action {
-    /// Start the cluster unless it is running.
+    /// Start the cluster, unless it is already running.
     Up {
         /// Use only IPv6 addresses.
         #[arg(long)]
         ipv6: bool,
     },
-    /// End the cluster and remove all its traces.
+    /// Stop the cluster and remove everything it left on this machine.
     Down,
-    /// Print whether the cluster is running, and return it as the exit status.
+    /// Print the cluster's version and kubeconfig. Fails if the cluster is not running.
     Status,
-    /// Load an image from an archive of `docker save`.
+    /// Load an image from a `docker save` archive.
     LoadImage {
-        /// The archive.
+        /// The path of the archive.
         archive: PathBuf,
     },
     /// Build the test images and load them into the cluster.
     Images,
-    /// Build the test images and print their archives, for another cluster.
+    /// Build the test images and print the paths of their archives, for use in another cluster.
     Archives,
-    /// Run as the node's first process. Used by `up`.
+    /// Run as the node's init process. Used by `up`.
     #[command(hide = true)]
     Node,
 }
@@ -49,6 +51,7 @@ async fn main() -> ExitCode {
         Some(dir) => Layout::at(dir),
         None => Layout::of_checkout(),
     };
+
     match act(&layout, arguments.action).await {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {

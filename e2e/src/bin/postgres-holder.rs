@@ -1,9 +1,15 @@
-//! A sidecar reduced to one hold, for tests that kill, stop or disconnect a whole process.
+//! A minimal stand-in for a sidecar with a single hold, for tests that kill, pause or disconnect a
+//! whole process.
 //!
-//! `postgres-holder URL Advisory|Row SCOPE KEY TTL_MS` acquires the key and renews it every third of the ttl. It prints
-//! its state on standard output, each line with an instant of the boot clock in nanoseconds: `granted TOKEN D` and
-//! `renewed D` with the new deadline, and `lost REASON NOW` before it ends. Like a slot, it renews at once when its
-//! session has ended, and soon after a failed renewal.
+//! `postgres-holder URL Advisory|Row SCOPE KEY TTL_MS` acquires the key and renews it every third
+//! of the ttl. Like a slot, it renews immediately when its session is lost, and retries soon after
+//! a failed renewal.
+//!
+//! It reports its state on stdout. Times are nanoseconds on the boot clock.
+//!
+//! * `granted TOKEN DEADLINE` once it has the key.
+//! * `renewed DEADLINE` after each renewal.
+//! * `lost REASON NOW` before it exits.
 
 #![allow(clippy::panic, reason = "part of a test")]
 
@@ -28,9 +34,10 @@ use tokio::{
     time::{sleep, timeout},
 };
 
-/// The pause after a failed renewal.
+/// The delay before a failed renewal is retried.
 const PAUSE: Duration = Duration::from_millis(50);
 
+/// Wakes the renewal loop when the backend loses its session.
 #[derive(Default)]
 struct Ended(Notify);
 
@@ -55,6 +62,7 @@ async fn main() {
     };
     let ttl = Duration::from_millis(ttl.parse().expect("the ttl is a number"));
     let ttl = Ttl::try_new(ttl).expect("a valid ttl");
+
     let mut config = config(
         url,
         mode,
@@ -65,6 +73,7 @@ async fn main() {
     let ended = Arc::new(Ended::default());
     let mut run = JoinSet::new();
     run.spawn(backend.clone().run(ended.clone()));
+
     let request = AcquireRequest {
         key: Key::try_new(key).expect("a valid key"),
         hold: HoldId::from_bits(rand::random()),
@@ -76,11 +85,13 @@ async fn main() {
         may_idle: false,
         owner: Owner::try_new("holder").expect("a valid owner"),
     };
+
     let (granted, deadline) = take(&*backend, &request).await;
     let reason = hold(&*backend, &request, granted, deadline, &ended).await;
     say(&format!("lost {reason} {}", boot_clock().as_nanos()));
 }
 
+/// Retries the acquire until it is granted, and returns the grant with its deadline.
 async fn take(backend: &dyn Backend, request: &AcquireRequest) -> (HoldGrant, Deadline) {
     loop {
         let start = boot_clock();
@@ -115,9 +126,11 @@ async fn hold(
         ttl: request.ttl,
         owner: request.owner.clone(),
     };
+
     let third = request.ttl.as_duration() / 3;
     let mut pause = third;
     loop {
+        // Wait until the next renewal is due, the deadline passes or the session is lost.
         drop(
             timeout(
                 pause.min(deadline.remaining(boot_clock())),
@@ -125,11 +138,14 @@ async fn hold(
             )
             .await,
         );
-        // Checked first, as in a slot: after the deadline the hold is lost, whatever else has happened.
+
+        // Like a slot, check the deadline first. Once it has passed, the hold is lost regardless of
+        // anything else.
         let start = boot_clock();
         if deadline.has_passed(start) {
             return "expired";
         }
+
         match timeout(third.min(deadline.remaining(start)), backend.renew(&renew)).await {
             Ok(Ok(RenewResponse::Extended { .. })) if !deadline.has_passed(boot_clock()) => {
                 pause = third;
@@ -144,6 +160,6 @@ async fn hold(
 
 fn say(line: &str) {
     let mut output = std::io::stdout().lock();
-    // Writing fails if the test has ended.
+    // Writing fails if the test has already exited.
     drop(writeln!(output, "{line}").and_then(|()| output.flush()));
 }

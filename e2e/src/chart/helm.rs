@@ -1,4 +1,4 @@
-//! Runs helm.
+//! Runs the `helm` program.
 
 use std::{ffi::OsStr, process::Command};
 
@@ -9,7 +9,7 @@ use tempfile::TempDir;
 use super::folder;
 use crate::programs;
 
-/// Helm, independent of the machine's configuration.
+/// Runs `helm` in isolation from the machine's Helm and Kubernetes configuration.
 #[derive(Debug)]
 pub struct Helm {
     home: TempDir,
@@ -22,22 +22,22 @@ impl Default for Helm {
 }
 
 impl Helm {
-    /// Uses a temporary home folder.
+    /// Creates a temporary directory for Helm's cache, configuration and data.
     ///
     /// # Panics
-    /// If the folder cannot be created.
+    /// If the directory cannot be created.
     pub fn new() -> Self {
-        let home = TempDir::with_prefix("pawl-helm-").expect("the folder can be created");
+        let home = TempDir::with_prefix("pawl-helm-").expect("the directory can be created");
         Self { home }
     }
 
-    /// Runs helm and returns its output.
+    /// Runs `helm` and returns its standard output.
     ///
     /// # Errors
-    /// Helm's error output.
+    /// If `helm` fails. The error is its standard error followed by its standard output.
     ///
     /// # Panics
-    /// If helm is missing, with the command that installs it.
+    /// If `helm` is not installed. The message names the command that installs it.
     pub fn run(
         &self,
         arguments: impl IntoIterator<Item = impl AsRef<OsStr>>,
@@ -51,6 +51,7 @@ impl Helm {
             .env_remove("KUBECONFIG")
             .output()
             .unwrap_or_else(|error| panic!("{}: {error}", helm.display()));
+
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
         if output.status.success() {
             Ok(text(&output.stdout))
@@ -59,11 +60,13 @@ impl Helm {
         }
     }
 
-    /// Runs `helm template` for a chart of the repository, with the chart's name as the release's, for Kubernetes 1.34.
-    /// Documents do not end with the empty line that some versions of Helm write.
+    /// Renders one of the repository's charts for Kubernetes 1.34 with `helm template`. The release
+    /// is named after the chart.
+    ///
+    /// Some versions of Helm write an empty line at the end of each document, which is removed.
     ///
     /// # Errors
-    /// Helm's error output.
+    /// See [`Self::run`].
     pub fn template(&self, chart: &str, arguments: &[&str]) -> Result<String, String> {
         let path = folder(chart).display().to_string();
         let namespace = if chart == "pawl" {
@@ -73,24 +76,25 @@ impl Helm {
         };
         let fixed = ["template", chart, &path, "--namespace", namespace];
         let version = ["--kube-version", "1.34.0"];
+
         let made = self.run(fixed.iter().chain(&version).chain(arguments))?;
         Ok(made.replace("\n\n---\n", "\n---\n"))
     }
 
-    /// The objects that a chart renders.
+    /// Renders a chart, and returns the Kubernetes objects in the output.
     ///
     /// # Panics
-    /// If helm fails.
+    /// If `helm` fails.
     pub fn objects(&self, chart: &str, arguments: &[&str]) -> Vec<Value> {
         let text = self.template(chart, arguments);
         documents(&text.unwrap_or_else(|error| panic!("{chart}: {error}")))
     }
 }
 
-/// The documents of a YAML stream that are not empty.
+/// Parses a YAML stream, and returns its non-empty documents.
 ///
 /// # Panics
-/// If it is not YAML.
+/// If `text` is not valid YAML.
 pub fn documents(text: &str) -> Vec<Value> {
     serde_yaml::Deserializer::from_str(text)
         .map(|document| Value::deserialize(document).expect("valid YAML"))

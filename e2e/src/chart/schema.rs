@@ -1,13 +1,14 @@
-//! Generates `values.schema.json`. It allows no other values, so that a misspelt value is refused instead of ignored.
+//! Generates `values.schema.json`. The schema forbids unknown values, so that Helm rejects a
+//! misspelled value instead of ignoring it.
 
 use serde_json::{Map, Value, json};
 
 use super::values::Field;
 
-/// Generates the schema of these fields.
+/// Generates the JSON schema of a chart's values, pretty-printed.
 ///
 /// # Panics
-/// If the type of a field cannot be derived from its default, because that is `null`.
+/// If a field's default is `null` and no `@schema` line gives its type.
 pub fn of(chart: &str, fields: &[Field]) -> String {
     let mut root = json!({
         "$schema": "http://json-schema.org/draft-07/schema#",
@@ -22,19 +23,22 @@ pub fn of(chart: &str, fields: &[Field]) -> String {
             },
         },
     });
+
     for field in fields {
-        let (last, groups) = field.path.split_last().expect("a path has a last key");
+        let (last, groups) = field.path.split_last().expect("a path is never empty");
         let mut at = &mut root;
         for group in groups {
             at = &mut at["properties"][group.as_str()];
         }
         at["properties"][last.as_str()] = Value::Object(property(field));
     }
+
     let mut text = serde_json::to_string_pretty(&root).expect("valid JSON");
     text.push('\n');
     text
 }
 
+/// Builds the schema of one field. Its `@schema` lines override the derived keywords.
 fn property(field: &Field) -> Map<String, Value> {
     let mut property = Map::new();
     property.insert("description".to_owned(), field.text.clone().into());
@@ -45,6 +49,7 @@ fn property(field: &Field) -> Map<String, Value> {
     } else {
         property.insert("default".to_owned(), field.default.clone());
     }
+
     property.extend(field.schema.clone());
     property
 }
@@ -70,6 +75,7 @@ mod tests {
         let fields =
             read("# Group.\na:\n  # Value.\n  # @schema {\"enum\":[\"x\",\"y\"]}\n  b: x\n");
         let schema: Value = serde_json::from_str(&of("test", &fields)).unwrap();
+
         let group = &schema["properties"]["a"];
         assert_eq!(group["additionalProperties"], false);
         assert_eq!(

@@ -1,36 +1,39 @@
-//! Parses a chart's values with their comments.
+//! Parses a chart's `values.yaml`, including the comments that document the values.
 
 use serde_json::{Map, Value};
 
-/// The start of a comment line that adds to the schema.
+/// Marks a comment line that contains a JSON object with additional schema keywords.
 const SCHEMA: &str = "@schema ";
 
-/// A value, or a group of values.
+/// A documented key of `values.yaml`: either a value or a group of values.
 #[derive(Debug, Clone)]
 pub struct Field {
-    /// The path of its keys.
+    /// The keys that lead to the field, outermost first.
     pub path: Vec<String>,
-    /// The comment above it.
+    /// The comment above the key, joined into one line and without its `@schema` lines.
     pub text: String,
-    /// The additions to the schema in the comment.
+    /// The keywords from the comment's `@schema` lines.
     pub schema: Map<String, Value>,
-    /// The default value.
+    /// The value that `values.yaml` sets.
     pub default: Value,
-    /// Whether it is a group, whose values are described separately.
+    /// Whether the field is a mapping whose keys are documented as fields of their own.
     pub is_group: bool,
 }
 
-/// Parses the fields of `values.yaml`, in their order.
+/// Parses the fields of `values.yaml`, in the order in which they appear.
 ///
 /// # Panics
-/// If the text is not YAML, or a field has no comment directly above it.
+/// If `yaml` is not valid YAML, or a field has no comment directly above it.
 pub fn read(yaml: &str) -> Vec<Field> {
     let values: Value = serde_yaml::from_str(yaml).expect("values.yaml is YAML");
     let mut fields = Vec::new();
     let mut comment: Vec<&str> = Vec::new();
+    // The keys that enclose the current line, each with its indentation.
     let mut path: Vec<(usize, String)> = Vec::new();
-    // The keys inside a value are not fields.
+    // The indentation of the preceding value. Lines that are indented further are its content, not
+    // fields.
     let mut inside: Option<usize> = None;
+
     for line in yaml.lines() {
         let indent = line.len() - line.trim_start().len();
         let line = line.trim();
@@ -38,19 +41,23 @@ pub fn read(yaml: &str) -> Vec<Field> {
             comment.clear();
             continue;
         }
+
         if inside.is_some_and(|leaf| indent > leaf) {
             continue;
         }
         inside = None;
+
         if let Some(text) = line.strip_prefix('#') {
             comment.push(text.trim());
             continue;
         }
+
         let (key, _) = line
             .split_once(':')
             .unwrap_or_else(|| panic!("not a key: {line}"));
         path.retain(|(outer, _)| *outer < indent);
         path.push((indent, key.to_owned()));
+
         let keys: Vec<String> = path.iter().map(|(_, key)| key.clone()).collect();
         let field = field(keys, &comment, &values);
         comment.clear();
@@ -59,9 +66,11 @@ pub fn read(yaml: &str) -> Vec<Field> {
         }
         fields.push(field);
     }
+
     fields
 }
 
+/// Builds the field at `path` from its comment lines and its default in `values`.
 fn field(path: Vec<String>, comment: &[&str], values: &Value) -> Field {
     let name = path.join(".");
     let pointer = format!("/{}", path.join("/"));
@@ -69,6 +78,7 @@ fn field(path: Vec<String>, comment: &[&str], values: &Value) -> Field {
         .pointer(&pointer)
         .unwrap_or_else(|| panic!("{name} is not in the values"))
         .clone();
+
     let mut schema = Map::new();
     let mut text = Vec::new();
     for line in comment {
@@ -80,11 +90,14 @@ fn field(path: Vec<String>, comment: &[&str], values: &Value) -> Field {
             None => text.push(*line),
         }
     }
+
     let text = text.join(" ");
     assert!(
         text.ends_with('.'),
         "{name} is not described by a sentence right above it: {text:?}"
     );
+
+    // A mapping is a single free-form value if it is empty or has an explicit type.
     let is_group = !schema.contains_key("type")
         && default.as_object().is_some_and(|fields| !fields.is_empty());
     Field {
@@ -122,6 +135,7 @@ list:
     #[test]
     fn a_comment_describes_the_key_below_it() {
         let fields = read(YAML);
+
         let names: Vec<_> = fields.iter().map(|field| field.path.join(".")).collect();
         assert_eq!(names, ["group", "group.number", "group.free", "list"]);
         assert_eq!(fields[1].text, "A number of two lines.");

@@ -22,10 +22,10 @@ use super::{
 };
 use crate::server::kubernetes::objects;
 
-/// How long the cluster may take to become ready, on a busy machine.
+/// How long the cluster may take to become ready on a busy machine.
 const PATIENCE: Duration = Duration::from_secs(120);
 
-/// A client for the cluster's administrator.
+/// Creates a client for the cluster's administrator.
 pub async fn client(layout: &Layout) -> Result<Client> {
     let file = layout.kubeconfig();
     let config = Kubeconfig::read_from(&file).map_err(Box::new)?;
@@ -36,18 +36,19 @@ pub async fn client(layout: &Layout) -> Result<Client> {
     Ok(Client::try_from(config)?)
 }
 
-/// Waits until the API server answers.
+/// Waits until the API server and the controller manager are running.
 pub async fn wait_for_api(client: &Client) -> Result<()> {
     let answer = async {
         loop {
             let accounts: Api<ServiceAccount> = Api::namespaced(client.clone(), "default");
-            // The controller manager creates this account, so it is running too.
+            // The controller manager creates this account, so finding it proves that both are up.
             if accounts.get("default").await.is_ok() {
                 return;
             }
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
     };
+
     timeout(PATIENCE, answer)
         .await
         .map_err(|_| late("the API server"))
@@ -61,6 +62,7 @@ pub async fn install(client: &Client, network: Network) -> Result<()> {
         .replace("$(IMAGE)", DNS)
         .replace("$(ADDRESS)", &network.dns().to_string());
     objects::apply(client, &text).await;
+
     wait::<Node>(Api::all(client.clone()), NODE, is_ready).await?;
     let deployments = Api::namespaced(client.clone(), "kube-system");
     wait::<Deployment>(deployments, "coredns", is_available).await

@@ -1,4 +1,6 @@
-//! The cgroups of a cluster's pods. They are in one group for each cluster, in each hierarchy of version 1 or 2.
+//! The cgroups of a cluster's pods.
+//!
+//! Each cluster has one parent cgroup in every mounted hierarchy. Both cgroup v1 and v2 work.
 
 use std::{
     fs,
@@ -13,34 +15,37 @@ use super::{
 
 const ROOT: &str = "/sys/fs/cgroup";
 
-/// The path of that group, as in the kubelet's `cgroupRoot`.
+/// The path of the cluster's parent cgroup, as used for the kubelet's `cgroupRoot`.
 pub fn name(network: Network) -> String {
     format!("/pawl-cluster-{}", network.slot())
 }
 
-/// Creates the group.
+/// Creates the cluster's parent cgroup in every hierarchy.
 pub fn make(network: Network) -> Result<()> {
     for hierarchy in hierarchies() {
         let group = group(&hierarchy, network);
         fs::create_dir_all(&group).map_err(at(&group))?;
         inherit_cpus(&hierarchy, &group)?;
     }
+
     if is_unified() {
         // Controllers that limit pods must be enabled from the root down.
         let file = Path::new(ROOT).join("cgroup.subtree_control");
         for controller in ["cpu", "memory", "pids", "cpuset", "io"] {
-            // The kernel may lack a controller. The kubelet reports it if it needs it.
+            // The kernel may lack a controller. If the kubelet needs that one, it reports the
+            // problem.
             drop(fs::write(&file, format!("+{controller}")));
         }
     }
+
     Ok(())
 }
 
-/// Removes the group and all groups in it. No process may be left in them.
+/// Removes the cluster's parent cgroup and all its descendants. Their processes must have exited.
 pub fn remove(network: Network) -> Result<()> {
     for hierarchy in hierarchies() {
         let group = group(&hierarchy, network);
-        // Processes leave their groups shortly after they have ended.
+        // A process leaves its cgroup shortly after it exits.
         until("removing the cgroups", 20, || {
             remove_below(&group);
             !group.exists()
@@ -49,7 +54,7 @@ pub fn remove(network: Network) -> Result<()> {
     Ok(())
 }
 
-/// Whether the group exists in a hierarchy.
+/// Returns whether the cluster's parent cgroup exists in any hierarchy.
 pub fn is_there(network: Network) -> bool {
     hierarchies()
         .iter()
@@ -60,15 +65,17 @@ fn group(hierarchy: &Path, network: Network) -> PathBuf {
     hierarchy.join(name(network).trim_start_matches('/'))
 }
 
+/// Returns whether the machine uses cgroup v2.
 fn is_unified() -> bool {
     Path::new(ROOT).join("cgroup.controllers").exists()
 }
 
-/// The mounted hierarchies: one for version 2, one for each controller of version 1.
+/// The mounted hierarchies: a single one with cgroup v2, or one per controller with v1.
 fn hierarchies() -> Vec<PathBuf> {
     if is_unified() {
         return vec![PathBuf::from(ROOT)];
     }
+
     let entries = fs::read_dir(ROOT).into_iter().flatten().flatten();
     entries
         .filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_dir()))
@@ -77,7 +84,7 @@ fn hierarchies() -> Vec<PathBuf> {
         .collect()
 }
 
-/// A new group of the cpuset controller of version 1 has no processors until they are assigned.
+/// Copies the root's CPUs and memory nodes to `group`, because a new cgroup v1 cpuset has none.
 fn inherit_cpus(hierarchy: &Path, group: &Path) -> Result<()> {
     for file in ["cpuset.cpus", "cpuset.mems"] {
         let target = group.join(file);
@@ -97,6 +104,7 @@ fn remove_below(group: &Path) {
             remove_below(&entry.path());
         }
     }
-    // Repeated while the group exists.
+
+    // Ignore errors: the caller retries for as long as the cgroup exists.
     drop(fs::remove_dir(group));
 }

@@ -1,4 +1,4 @@
-//! Starts and ends a cluster.
+//! Starts and stops a cluster.
 
 use std::{
     fs::{self, File},
@@ -21,34 +21,41 @@ use super::{
     run::{command, run, tell, until},
 };
 
-/// Starts the cluster unless it is running. Returns once pods can run and resolve names.
+/// Starts the cluster, unless it is already running. Returns once pods can run and resolve names.
 pub async fn up(layout: &Layout, family: Family) -> Result<()> {
     check_root()?;
     components::check()?;
+
     let clock = Clock::system();
     let start = clock.now();
     if status(layout).await.is_ok() {
-        tell("the cluster runs already");
+        tell("the cluster is already running");
         return Ok(());
     }
+
+    // Clean up whatever an earlier run left behind.
     down(layout)?;
+
     let archives: Vec<_> = images::of_node()?
         .iter()
         .map(|recipe| images::build(layout, recipe))
         .collect::<Result<_>>()?;
+
     let network = launch(layout, family)?;
     let client = addons::client(layout).await?;
     wait_for_containerd(layout)?;
     for archive in archives {
         images::load(layout, &archive)?;
     }
+
     addons::wait_for_api(&client)
         .await
         .map_err(|error| see_logs(layout, error))?;
     tell(&format!(
-        "the API server answers after {}",
+        "the API server is up after {}",
         seconds(&clock, start)
     ));
+
     addons::install(&client, network)
         .await
         .map_err(|error| see_logs(layout, error))?;
@@ -57,17 +64,21 @@ pub async fn up(layout: &Layout, family: Family) -> Result<()> {
         seconds(&clock, start),
         layout.kubeconfig().display()
     ));
+
     Ok(())
 }
 
-/// Ends the cluster and removes all its traces. Does nothing if there is none.
+/// Stops the cluster and removes its interface, cgroups and state. Does nothing if there is no
+/// cluster.
 pub fn down(layout: &Layout) -> Result<()> {
     check_root()?;
+
     processes::end(layout)?;
     if let Ok(network) = layout.network() {
         network.disconnect()?;
         cgroups::remove(network)?;
     }
+
     for path in [layout.state(), layout.kubeconfig()] {
         let removed = if path.is_dir() {
             fs::remove_dir_all(&path)
@@ -78,46 +89,54 @@ pub fn down(layout: &Layout) -> Result<()> {
         };
         removed.map_err(at(&path))?;
     }
+
     Ok(())
 }
 
-/// Its version, if it is running and answers.
+/// Returns the cluster's Kubernetes version, or an error if it is not running or not responding.
 pub async fn status(layout: &Layout) -> Result<String> {
     let is_down = || Error::Down(layout.home().to_owned());
     processes::first(layout).ok_or_else(is_down)?;
+
     let client: Client = addons::client(layout).await?;
     let version = client.apiserver_version();
     let version = tokio::time::timeout(Duration::from_secs(5), version).await;
     Ok(version.map_err(|_| is_down())??.git_version)
 }
 
-/// Creates the namespaces with the node's first process, and the link to it.
+/// Creates the node's namespaces, starts its init process, and connects the host to it.
 fn launch(layout: &Layout, family: Family) -> Result<Network> {
     let log = layout.log("node");
     let folder = log.parent().unwrap_or(&log);
     fs::create_dir_all(folder).map_err(at(folder))?;
-    // A lock, so that two clusters do not choose the same free network.
+
+    // Lock until the interface exists, so that two clusters cannot choose the same free network.
     let lock = std::env::temp_dir().join("pawl-cluster-network.lock");
     let held = File::create(&lock).map_err(at(&lock))?;
     held.lock().map_err(at(&lock))?;
     let network = Network::free(family)?;
+
     layout.save_network(network)?;
     credentials::make(layout, network)?;
     components::configure(layout, network)?;
     cgroups::make(network)?;
+
     let output = File::create(&log).map_err(at(&log))?;
     unshare(layout, output, &log)?;
     until("starting the node", 10, || {
         processes::first(layout).is_some()
     })?;
     let node = processes::first(layout).ok_or_else(|| Error::Down(layout.home().to_owned()))?;
+
     network.connect(node)?;
     Ok(network)
 }
 
 fn unshare(layout: &Layout, output: File, log: &Path) -> Result<()> {
     let program = std::env::current_exe().map_err(at(Path::new("/proc/self/exe")))?;
-    // `setsid` detaches it from the terminal. It is not waited for, but found again by its mark.
+
+    // `setsid` detaches the node from the terminal. Nobody waits for the child: later commands find
+    // it by its marker variable.
     Command::new("setsid")
         .args([
             "unshare", "--mount", "--pid", "--net", "--ipc", "--uts", "--fork", "--",
@@ -150,6 +169,7 @@ fn wait_for_containerd(layout: &Layout) -> Result<()> {
     .map_err(|error| see_logs(layout, error))
 }
 
+/// Adds the location of the logs to a timeout error.
 fn see_logs(layout: &Layout, error: Error) -> Error {
     match error {
         Error::Late { what, seconds, .. } => Error::Late {

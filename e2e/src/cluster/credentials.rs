@@ -1,4 +1,4 @@
-//! Creates certificates, keys and kubeconfigs of a cluster.
+//! Creates the certificates, keys and kubeconfigs of a cluster.
 
 use std::{
     fs,
@@ -18,12 +18,13 @@ use super::{
 };
 use crate::server::certs::{Authority, Identity};
 
-/// The node's name.
+/// The name of the cluster's only Node object.
 pub const NODE: &str = "pawl";
-/// The port of the API server.
+
+/// The port on which the API server listens.
 pub const API_PORT: u16 = 6443;
 
-/// Creates all credentials, in `run/credentials` and the cluster's kubeconfig.
+/// Creates the components' credentials in `run/credentials`, and the administrator's kubeconfig.
 pub fn make(layout: &Layout, network: Network) -> Result<()> {
     let folder = layout.state().join("credentials");
     fs::create_dir_all(&folder).map_err(at(&folder))?;
@@ -33,7 +34,9 @@ pub fn make(layout: &Layout, network: Network) -> Result<()> {
 
     let authority = Authority::new("pawl-cluster");
     write(&folder.join("authority.crt"), &authority.certificate())?;
-    let (node, api) = (network.node().to_string(), network.api().to_string());
+
+    let node = network.node().to_string();
+    let api = network.api().to_string();
     let server = authority.issue(
         &[
             "kubernetes.default.svc",
@@ -50,6 +53,7 @@ pub fn make(layout: &Layout, network: Network) -> Result<()> {
     write_identity(&folder, "kubelet", &authority.issue(&[NODE, &node], false))?;
     let to_kubelet = authority.issue_client("kube-apiserver", "system:masters");
     write_identity(&folder, "api-to-kubelet", &to_kubelet)?;
+
     let accounts = KeyPair::generate().expect("the key can be created");
     write(&folder.join("accounts.key"), &accounts.serialize_pem())?;
     write(&folder.join("accounts.pub"), &accounts.public_key_pem())?;
@@ -68,6 +72,7 @@ pub fn make(layout: &Layout, network: Network) -> Result<()> {
         let client = authority.issue_client(user, group);
         write_kubeconfig(&file, &authority, &client, Ipv4Addr::LOCALHOST.into())?;
     }
+
     let admin = authority.issue_client("admin", "system:masters");
     write_kubeconfig(&layout.kubeconfig(), &authority, &admin, network.node())
 }

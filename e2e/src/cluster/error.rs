@@ -5,7 +5,7 @@ use std::{io, path::PathBuf, process::ExitStatus};
 /// The reason why an operation on the cluster failed.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// Only root may create namespaces, mounts and interfaces.
+    /// The process is not root, so it cannot create namespaces, mounts and interfaces.
     #[error(
         "the test cluster makes namespaces, mounts and network interfaces, which only root may: run it as root, or run the \
          tests on another cluster with `make cluster-test KUBECONFIG=FILE` (`make kind-test` makes one with Docker)"
@@ -24,18 +24,18 @@ pub enum Error {
     Run {
         /// The name of the program.
         program: String,
-        /// The system's error.
+        /// The underlying I/O error.
         #[source]
         source: io::Error,
     },
-    /// A program failed.
+    /// A program exited with a failure status.
     #[error("`{command}` failed ({status}): {said}")]
     Failed {
         /// The command line.
         command: String,
-        /// Its exit status.
+        /// The program's exit status.
         status: ExitStatus,
-        /// Its error output.
+        /// What the program wrote to stderr.
         said: String,
     },
     /// A file could not be read or written.
@@ -43,21 +43,21 @@ pub enum Error {
     File {
         /// The path of the file.
         path: PathBuf,
-        /// The system's error.
+        /// The underlying I/O error.
         #[source]
         source: io::Error,
     },
     /// An operation timed out.
     #[error("{what} took longer than {seconds} s{hint}")]
     Late {
-        /// The operation.
+        /// A description of the operation.
         what: String,
-        /// The timeout.
+        /// The timeout, in seconds.
         seconds: u64,
-        /// Where to find the reason; may be empty.
+        /// A suffix for the message that says where to look for the cause. May be empty.
         hint: String,
     },
-    /// All networks for clusters on this machine are in use.
+    /// All network slots on this machine are used by other clusters.
     #[error(
         "sixteen clusters run on this machine already: end one with `make cluster-down` in its checkout"
     )]
@@ -65,7 +65,7 @@ pub enum Error {
     /// The cluster is not running.
     #[error("no cluster runs in {0}: start it with `make cluster-up`")]
     Down(PathBuf),
-    /// The API server refused a request.
+    /// A request to the API server failed.
     #[error("the API server refused")]
     Api(#[from] Box<kube::Error>),
     /// The kubeconfig is invalid.
@@ -73,7 +73,7 @@ pub enum Error {
     Kubeconfig(#[from] Box<kube::config::KubeconfigError>),
 }
 
-/// A result with this error.
+/// The result of an operation on the cluster.
 pub type Result<T> = std::result::Result<T, Error>;
 
 impl From<kube::Error> for Error {
@@ -83,7 +83,7 @@ impl From<kube::Error> for Error {
 }
 
 impl Error {
-    /// The error with its causes, in one line.
+    /// Formats the error and all its causes on one line.
     pub fn chain(&self) -> String {
         let mut text = self.to_string();
         let mut cause = std::error::Error::source(self);
@@ -96,7 +96,7 @@ impl Error {
     }
 }
 
-/// Adds the path to an error of a file operation.
+/// Returns a closure for `map_err` that adds `path` to an I/O error.
 pub(crate) fn at(path: &std::path::Path) -> impl FnOnce(io::Error) -> Error {
     let path = path.to_owned();
     move |source| Error::File { path, source }

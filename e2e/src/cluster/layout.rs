@@ -10,63 +10,64 @@ use super::{
     network::{Family, Network},
 };
 
-/// The state of a running cluster, as its own processes see it. The path is short, because it contains sockets.
+/// Where the state directory is mounted inside the node. The path is short, because the paths of
+/// the Unix sockets below it have a length limit.
 pub const INSIDE: &str = "/run/pawl";
 
-/// The programs of Kubernetes, as the cluster's own processes see them.
+/// Where the Kubernetes binaries are mounted inside the node.
 pub const PROGRAMS: &str = "/run/programs";
 
-/// The folders of one cluster.
+/// The directories and files of one cluster.
 #[derive(Clone, Debug)]
 pub struct Layout {
     home: PathBuf,
 }
 
 impl Layout {
-    /// The cluster of this checkout, `target/cluster`.
+    /// The layout of this checkout's default cluster, in `target/cluster`.
     pub fn of_checkout() -> Self {
         Self::at(&Self::checkout().join("target/cluster"))
     }
 
-    /// Another cluster in its own folder. Several clusters can run side by side.
+    /// The layout of a cluster in `home`. Clusters in different directories can run side by side.
     pub fn at(home: &Path) -> Self {
         Self {
             home: home.to_owned(),
         }
     }
 
-    /// The root of the sources.
+    /// The root of the source checkout that this program was built from.
     pub fn checkout() -> PathBuf {
         let manifest = Path::new(env!("CARGO_MANIFEST_DIR"));
         manifest.parent().unwrap_or(manifest).to_owned()
     }
 
-    /// The folder of the cluster.
+    /// The cluster's directory, which also identifies the cluster.
     pub fn home(&self) -> &Path {
         &self.home
     }
 
-    /// The state of one run. It is deleted when the cluster ends.
+    /// The directory with the state of the current run. It is deleted when the cluster stops.
     pub fn state(&self) -> PathBuf {
         self.home.join("run")
     }
 
-    /// The kubeconfig of the administrator.
+    /// The path of the administrator's kubeconfig.
     pub fn kubeconfig(&self) -> PathBuf {
         self.home.join("kubeconfig")
     }
 
-    /// The log of a component.
+    /// The path of a component's log.
     pub fn log(&self, component: &str) -> PathBuf {
         self.state().join(format!("log/{component}.log"))
     }
 
-    /// The archives of built images. They are kept after a run.
+    /// The directory with the archives of built images, which is kept between runs.
     pub fn images(&self) -> PathBuf {
         Self::checkout().join("target/cluster/images")
     }
 
-    /// Stores the network of this run.
+    /// Saves the network of the current run in the state directory.
     pub fn save_network(&self, network: Network) -> Result<()> {
         let file = self.state().join("slot");
         let family = if network.family() == Family::V6 {
@@ -77,10 +78,11 @@ impl Layout {
         fs::write(&file, format!("{} {family}", network.slot())).map_err(at(&file))
     }
 
-    /// The network of the run.
+    /// Reads the network that [`Self::save_network`] saved.
     pub fn network(&self) -> Result<Network> {
         let file = self.state().join("slot");
         let text = fs::read_to_string(&file).map_err(|_| Error::Down(self.home.clone()))?;
+
         let (slot, family) = text.trim().split_once(' ').unwrap_or((&text, "ipv4"));
         let family = if family == "ipv6" {
             Family::V6

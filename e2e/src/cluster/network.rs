@@ -1,4 +1,4 @@
-//! The addresses of a cluster, and its interface on the machine.
+//! The addresses of a cluster, and its interface on the host.
 
 use std::{
     net::{IpAddr, Ipv4Addr, Ipv6Addr},
@@ -22,13 +22,13 @@ pub enum Family {
     V6,
 }
 
-/// The network of one cluster. Clusters of one machine differ in their slot.
+/// The network of one cluster. Each cluster on a machine has its own slot number.
 ///
-/// | IPv4 | IPv6 | for |
+/// | IPv4 | IPv6 | Purpose |
 /// |---|---|---|
 /// | `10.217.<slot>.0/24` | `fd00:10:217:<slot>::/64` | pods |
 /// | `10.218.<slot>.0/24` | `fd00:10:218:<slot>::/112` | services |
-/// | `10.219.<slot>.0/30` | `fd00:10:219:<slot>::/126` | the link: 1 is the machine, 2 the node |
+/// | `10.219.<slot>.0/30` | `fd00:10:219:<slot>::/126` | the link: host is 1, node is 2 |
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Network {
     slot: u8,
@@ -36,12 +36,12 @@ pub struct Network {
 }
 
 impl Network {
-    /// The network of a slot lower than 16.
+    /// Returns the network for `slot`, or `None` if the slot is 16 or higher.
     pub fn new(slot: u8, family: Family) -> Option<Self> {
         (slot < SLOTS).then_some(Self { slot, family })
     }
 
-    /// A network whose interface does not exist.
+    /// Finds a network that no cluster uses, judging by whether its interface exists.
     pub fn free(family: Family) -> Result<Self> {
         (0..SLOTS)
             .map(|slot| Self { slot, family })
@@ -49,52 +49,52 @@ impl Network {
             .ok_or(Error::Crowded)
     }
 
-    /// The number of the slot.
+    /// The slot number, from 0 to 15.
     pub fn slot(self) -> u8 {
         self.slot
     }
 
-    /// The address family.
+    /// The address family of pods, services and the node.
     pub fn family(self) -> Family {
         self.family
     }
 
-    /// The interface on the machine.
+    /// The name of the interface on the host.
     pub fn interface(self) -> String {
         format!("pawl{}", self.slot)
     }
 
-    /// Whether the interface exists.
+    /// Returns whether the interface exists on the host.
     pub fn is_there(self) -> bool {
         Path::new("/sys/class/net").join(self.interface()).exists()
     }
 
-    /// The network of pods, in CIDR notation.
+    /// The address range of pods, in CIDR notation.
     pub fn pods(self) -> String {
         self.range(217, [24, 64])
     }
 
-    /// The network of services, in CIDR notation.
+    /// The address range of services, in CIDR notation.
     pub fn services(self) -> String {
         self.range(218, [24, 112])
     }
 
-    /// The machine's address on the link.
+    /// The host's address on the link.
     pub fn machine(self) -> IpAddr {
         self.address(219, 1)
     }
 
-    /// The node's address.
+    /// The node's address on the link.
     pub fn node(self) -> IpAddr {
         self.address(219, 2)
     }
 
-    /// The address of the API server's service.
+    /// The cluster IP of the API server's service.
     pub fn api(self) -> IpAddr {
         self.address(218, 1)
     }
 
-    /// The address of the DNS server's service.
+    /// The cluster IP of the DNS service.
     pub fn dns(self) -> IpAddr {
         self.address(218, 10)
     }
@@ -103,25 +103,28 @@ impl Network {
         match self.family {
             Family::V4 => Ipv4Addr::new(10, network, self.slot, host).into(),
             Family::V6 => {
-                // The number in decimal digits, so that it looks the same in both families.
+                // Use the decimal digits as hex digits, so that a number looks the same in both
+                // families.
                 let digits = |number: u8| {
                     u16::from(number / 100) << 8
                         | u16::from(number / 10 % 10) << 4
                         | u16::from(number % 10)
                 };
-                let [network, slot] = [network, self.slot].map(digits);
+                let network = digits(network);
+                let slot = digits(self.slot);
                 Ipv6Addr::new(0xfd00, 0x10, network, slot, 0, 0, 0, host.into()).into()
             }
         }
     }
 
-    /// A network in CIDR notation, with the prefix lengths for IPv4 and IPv6.
+    /// Formats a range in CIDR notation. `bits` holds the prefix lengths for IPv4 and IPv6.
     fn range(self, network: u8, bits: [u8; 2]) -> String {
         let bits = bits[usize::from(self.family == Family::V6)];
         format!("{}/{bits}", self.address(network, 0))
     }
 
-    /// An address of the link for `ip address add`. Duplicate address detection is off, so that it is usable at once.
+    /// Formats an address on the link for `ip address add`. Duplicate address detection is
+    /// disabled, so that the address is usable immediately.
     fn end(self, address: IpAddr) -> String {
         match self.family {
             Family::V4 => format!("{address}/30"),
@@ -129,7 +132,8 @@ impl Network {
         }
     }
 
-    /// Creates the link to the node whose first process this is, and the routes through it.
+    /// Creates the link from the host to the node, and the routes to pods and services. `node_pid`
+    /// is the id of the node's init process.
     pub fn connect(self, node: i32) -> Result<()> {
         let name = self.interface();
         ip(&format!(
@@ -140,28 +144,33 @@ impl Network {
             self.end(self.machine())
         ))?;
         ip(&format!("link set {name} up"))?;
+
         for network in [self.pods(), self.services()] {
             ip(&format!(
                 "route add {network} via {} dev {name}",
                 self.node()
             ))?;
         }
+
         Ok(())
     }
 
-    /// Configures the node's end of the link: waits for it and assigns the address.
+    /// Runs inside the node: waits for its end of the link to appear, then sets its address and the
+    /// default route.
     pub fn join(self) -> Result<()> {
         ip("link set lo up")?;
         until("the link to the machine", 20, || {
             ip("link show dev eth0").is_ok()
         })?;
+
         ip(&format!("address add {} dev eth0", self.end(self.node())))?;
         ip("link set eth0 up")?;
         ip(&format!("route add default via {}", self.machine()))?;
         Ok(())
     }
 
-    /// Removes the interface. The kernel removes it with the node, but takes a moment.
+    /// Removes the host's interface. The kernel would also remove it with the node, but only after
+    /// a delay.
     pub fn disconnect(self) -> Result<()> {
         if self.is_there() {
             // The kernel may have removed it already.
@@ -182,6 +191,7 @@ mod tests {
             .flat_map(|family| (0..SLOTS).filter_map(|slot| Network::new(slot, *family)))
             .collect();
         assert_eq!(networks.len(), 32);
+
         for (place, one) in networks.iter().enumerate() {
             for other in &networks[place + 1..] {
                 assert_ne!(one.pods(), other.pods());
@@ -193,7 +203,9 @@ mod tests {
                 );
             }
         }
+
         assert_eq!(Network::new(SLOTS, Family::V4), None);
+
         let last = Network::new(15, Family::V6).unwrap();
         assert_eq!(last.pods(), "fd00:10:217:15::/64");
         assert_eq!(last.node().to_string(), "fd00:10:219:15::2");

@@ -1,7 +1,8 @@
-//! The node's first process.
+//! The node's init process.
 //!
-//! It has the id 1 in its PID namespace. So it adopts orphaned processes, and the kernel ends all others when it ends.
-//! It starts the components and restarts those that end, as systemd would.
+//! It has the id 1 in its PID namespace, so it adopts orphaned processes, and the kernel kills all
+//! other processes when it exits. It starts the components and restarts any that exit, as systemd
+//! would.
 
 use std::{
     collections::HashMap,
@@ -25,11 +26,11 @@ use super::{
 };
 use crate::programs::kubernetes;
 
-/// How often components may end before the node gives up.
+/// The total number of component restarts after which the node gives up.
 const ENDINGS: u32 = 50;
 
-/// Settings that the kubelet requires and would change for the whole machine. Inside the node, files with these values
-/// replace them.
+/// Kernel settings that the kubelet requires, and would otherwise change for the whole machine.
+/// Inside the node, files with these values are mounted over them.
 const TUNABLES: [(&str, &str); 6] = [
     ("vm/overcommit_memory", "1"),
     ("vm/panic_on_oom", "0"),
@@ -49,40 +50,50 @@ pub fn serve(layout: &Layout) -> Result<()> {
             hint: ": this is started by `pawl-cluster up`".to_owned(),
         });
     }
+
     mount_all(layout)?;
     pretend_tunables()?;
+
     network.join()?;
     let forward = match network.family() {
         Family::V4 => "/proc/sys/net/ipv4/ip_forward",
         Family::V6 => "/proc/sys/net/ipv6/conf/all/forwarding",
     };
     fs::write(forward, "1").map_err(at(Path::new(forward)))?;
+
     let components = components::all(network)?;
     let mut running = HashMap::new();
     for component in &components {
         running.insert(start(layout, component)?, component);
         wait_for(component)?;
     }
+
     supervise(layout, &mut running)
 }
 
 fn mount_all(layout: &Layout) -> Result<()> {
-    // Mounts of containers must not propagate to the machine, and mounts of the node must propagate to containers.
+    // Container mounts must not propagate to the host, but the node's mounts must propagate to
+    // containers.
     mount("--make-rprivate /")?;
     mount("--make-rshared /")?;
+
     mount("-t proc proc /proc")?;
     mount("-t tmpfs tmpfs /run")?;
+
     fs::create_dir_all(INSIDE).map_err(at(Path::new(INSIDE)))?;
     let state = layout.state();
     let bind = [Path::new("--bind"), &state, Path::new(INSIDE)];
     run(&mut command("mount", bind))?;
-    // The checkout may be in a folder that a later mount hides.
+
+    // The checkout may be in a directory that a later mount hides.
     let programs = Path::new(PROGRAMS);
     fs::create_dir_all(programs).map_err(at(programs))?;
     let bind = [Path::new("--bind"), &kubernetes(), programs];
     run(&mut command("mount", bind))?;
+
     fs::create_dir_all("/run/lock").map_err(at(Path::new("/run/lock")))?;
-    // The kubelet and plugins write to these paths whatever their configuration.
+
+    // The kubelet and the plugins write to these paths regardless of their configuration.
     mount("-t tmpfs tmpfs /var/log")?;
     mount("-t tmpfs tmpfs /var/lib")
 }
@@ -94,6 +105,7 @@ fn mount(words: &str) -> Result<()> {
 fn pretend_tunables() -> Result<()> {
     let folder = Path::new("/run/tunables");
     fs::create_dir_all(folder).map_err(at(folder))?;
+
     for (name, value) in TUNABLES {
         let file = folder.join(name.replace('/', "."));
         fs::write(&file, format!("{value}\n")).map_err(at(&file))?;
@@ -111,6 +123,7 @@ fn start(layout: &Layout, component: &Component) -> Result<i32> {
         .append(true)
         .open(&path)
         .map_err(at(&path))?;
+
     let child = Command::new(&component.program)
         .args(&component.arguments)
         .current_dir("/")
@@ -123,6 +136,7 @@ fn start(layout: &Layout, component: &Component) -> Result<i32> {
             program: component.name.to_owned(),
             source,
         })?;
+
     tell(&format!(
         "{} started, its log is {}",
         component.name,
@@ -142,10 +156,11 @@ fn wait_for(component: &Component) -> Result<()> {
 fn supervise(layout: &Layout, running: &mut HashMap<i32, &Component>) -> Result<()> {
     for _ in 0..ENDINGS {
         let component = next_ending(running);
-        tell(&format!("{} ended and is started again", component.name));
+        tell(&format!("{} exited and will be restarted", component.name));
         thread::sleep(Duration::from_secs(1));
         running.insert(start(layout, component)?, component);
     }
+
     Err(Error::Late {
         what: "keeping the components running".to_owned(),
         seconds: 0,
@@ -156,7 +171,8 @@ fn supervise(layout: &Layout, running: &mut HashMap<i32, &Component>) -> Result<
     })
 }
 
-/// Waits until a component ends. Other processes that end are only reaped.
+/// Waits until a component exits, and removes it from `running`. Other processes that exit in the
+/// meantime are only reaped.
 fn next_ending<'a>(running: &mut HashMap<i32, &'a Component>) -> &'a Component {
     loop {
         match wait(WaitOptions::empty()) {

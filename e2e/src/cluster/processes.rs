@@ -1,8 +1,8 @@
-//! Finds and ends the processes of a cluster.
+//! Finds and kills the processes of a cluster.
 //!
-//! They are identified by the environment variable [`MARK`], which all of them inherit. It exists from the first
-//! instant of a process, even if its parent is killed, and unlike a stored process id it never refers to a different
-//! process.
+//! They are identified by the environment variable [`MARKER_ENV`], which they all inherit. A
+//! process has it from the moment it starts, even if its parent is killed. Unlike a stored process
+//! id, the marker can never refer to an unrelated process.
 
 use std::{fs, os::unix::ffi::OsStrExt as _, path::Path};
 
@@ -10,14 +10,15 @@ use rustix::process::{Pid, Signal, kill_process};
 
 use super::{error::Result, layout::Layout, run::until};
 
-/// The variable that identifies a cluster's processes. Its value is the cluster's folder.
+/// The environment variable that marks a cluster's processes. Its value is the cluster's directory.
 pub const MARK: &str = "PAWL_CLUSTER";
 
-/// The ids of a cluster's processes in this process's PID namespace.
+/// Lists the ids of a cluster's processes, as seen from this process's PID namespace.
 pub fn of(layout: &Layout) -> Vec<i32> {
     let mut mark = MARK.as_bytes().to_vec();
     mark.push(b'=');
     mark.extend(layout.home().as_os_str().as_bytes());
+
     all()
         .filter(|id| {
             let environment = fs::read(format!("/proc/{id}/environ")).unwrap_or_default();
@@ -28,7 +29,7 @@ pub fn of(layout: &Layout) -> Vec<i32> {
         .collect()
 }
 
-/// The node's first process: its id is 1 in its own namespace, but not in this one.
+/// Finds the node's init process, which has the id 1 in its own PID namespace but not in this one.
 pub fn first(layout: &Layout) -> Option<i32> {
     of(layout).into_iter().find(|id| {
         let status = fs::read_to_string(format!("/proc/{id}/status")).unwrap_or_default();
@@ -38,7 +39,7 @@ pub fn first(layout: &Layout) -> Option<i32> {
     })
 }
 
-/// The running component with this log name (`kube-apiserver`, `etcd`).
+/// Finds the process of a running component, such as `kube-apiserver` or `etcd`.
 pub fn component(layout: &Layout, name: &str) -> Option<i32> {
     let first = first(layout)?;
     of(layout).into_iter().find(|id| {
@@ -52,9 +53,10 @@ pub fn component(layout: &Layout, name: &str) -> Option<i32> {
     })
 }
 
-/// Kills all processes of the cluster, and with the first process everything in the node. Returns once they have ended.
+/// Kills all processes of the cluster, and returns once they have exited. Killing the init process
+/// also kills everything else on the node.
 pub fn end(layout: &Layout) -> Result<()> {
-    until("ending the cluster's processes", 30, || {
+    until("killing the cluster's processes", 30, || {
         let left = of(layout);
         for id in &left {
             signal(*id, Signal::KILL);
@@ -63,7 +65,7 @@ pub fn end(layout: &Layout) -> Result<()> {
     })
 }
 
-/// Sends a signal to a process. Does nothing if it has ended.
+/// Sends a signal to a process. Does nothing if it has exited.
 pub fn signal(id: i32, signal: Signal) {
     if let Some(id) = Pid::from_raw(id) {
         let _ = kill_process(id, signal);
@@ -77,7 +79,7 @@ fn all() -> impl Iterator<Item = i32> {
 
 fn parent(id: i32) -> Option<i32> {
     let stat = fs::read_to_string(format!("/proc/{id}/stat")).ok()?;
-    // After the name in parentheses: state and parent.
+    // The name in parentheses is followed by the state and the parent's id.
     let rest = stat.rsplit_once(')')?.1;
     rest.split_whitespace().nth(1)?.parse().ok()
 }

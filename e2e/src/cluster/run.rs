@@ -32,6 +32,7 @@ pub(crate) fn run(command: &mut Command) -> Result<String> {
     if output.status.success() {
         return Ok(String::from_utf8_lossy(&output.stdout).into_owned());
     }
+
     Err(Error::Failed {
         command: line_of(command),
         status: output.status,
@@ -45,12 +46,12 @@ pub(crate) fn run_with_file(command: &mut Command, file: &Path) -> Result<String
     run(command.stdin(input))
 }
 
-/// Runs `ip` from iproute2 with these arguments.
+/// Runs `ip` from iproute2 with these space-separated arguments.
 pub(crate) fn ip(words: &str) -> Result<String> {
     run(&mut command("ip", words.split_whitespace()))
 }
 
-/// Prints a step on the terminal.
+/// Prints a progress message to stderr.
 pub(crate) fn tell(text: &str) {
     // Writing fails if the terminal was closed.
     drop(writeln!(std::io::stderr().lock(), "{text}"));
@@ -66,10 +67,11 @@ fn line_of(command: &Command) -> String {
     words.join(" ")
 }
 
-/// Waits until a condition holds, checking every 20 ms.
+/// Polls `condition` every 20 ms until it returns `true`, and fails after `seconds`.
 pub(crate) fn until(what: &str, seconds: u64, mut is_so: impl FnMut() -> bool) -> Result<()> {
     let clock = Clock::system();
     let start = clock.now();
+
     while !is_so() {
         if clock.now().saturating_since(start) > Duration::from_secs(seconds) {
             return Err(Error::Late {

@@ -1,8 +1,9 @@
-//! Checks whether a history is valid.
+//! Checks a history for violations of Pawl's guarantees.
 //!
-//! A worker relies on a lock from the answer to its acquire until it sends the release, learns of the loss, observes
-//! the end of its stream, or the latest promised expiry has passed. If the server lost data, these promises cannot be
-//! kept, and only the remaining guarantees are checked.
+//! A worker relies on a lease from the moment it receives the grant until it sends the release,
+//! learns of the loss, sees its stream close, or reaches the latest reported expiry. If the servers
+//! lose data, reported expiries cannot be honoured, so a lower [`GuaranteeLevel`] checks only the
+//! guarantees that remain.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,33 +18,36 @@ mod violation;
 
 use claim::{Claim, Use, claims};
 
-/// The guarantees that a history is checked for.
+/// The guarantees that a history is checked for. Each level includes the previous ones.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Level {
-    /// Every key can be acquired again, and the resources never accepted a lower token after a higher one. These are
-    /// the only guarantees while a policy for `Efficiency` moves to another backend.
+    /// Every key can be acquired again after the faults, and no resource accepts a lower token
+    /// after a higher one. Nothing more is guaranteed while an `Efficiency` policy moves to another
+    /// backend.
     Liveness,
-    /// In addition, tokens increase. These are the only guarantees if the server lost data.
+    /// Tokens also increase. Nothing more is guaranteed if the servers lose data.
     Tokens,
-    /// All guarantees.
+    /// All guarantees hold, including mutual exclusion.
     Exclusion,
 }
 
-/// Tolerance between the two expiries in one answer: they have a resolution of milliseconds, and are read from two
-/// clocks one after the other.
+/// The tolerance for comparing reported expiries. They have millisecond resolution, and come from
+/// two clocks that are read one after the other.
 const ROUNDING: u64 = 40_000;
-/// The tolerated proportion of refused tries on a free key: one in this many.
+/// One in this many try-locks on a free key may be refused.
 const TRIES: usize = 20;
-/// Connections are re-established within this time after a fault.
+/// The time after a fault within which sidecars have reconnected.
 const CONNECTED: u64 = 1_000_000;
-/// Leftovers of a fault, and locks that a server may have lost, have expired after this time.
+/// The time after a fault within which its leftovers have expired, including locks that a server
+/// may have lost.
 const EXPIRED: u64 = 8_000_000;
-/// This many tries without a grant cannot be a coincidence.
+/// The number of try-locks at which a sidecar's complete lack of grants is no longer a coincidence.
 const MANY: usize = 8;
-/// Reasons of a loss that are not caused by the lease's own limits.
+/// The reasons for a loss that indicate a failure, as opposed to a lease that reached one of its
+/// own limits.
 const FAILURES: [&str; 4] = ["expired", "not_owner", "session_lost", "policy_removed"];
 
-/// Returns all violations in a history.
+/// Returns all violations of the guarantees of `level` in a history.
 pub fn judge(history: &[Entry], level: Level) -> Vec<Violation> {
     let forgotten: BTreeSet<&str> = history
         .iter()
@@ -52,8 +56,10 @@ pub fn judge(history: &[Entry], level: Level) -> Vec<Violation> {
             _ => None,
         })
         .collect();
+
     let mut found = resources(history);
     found.extend(history.iter().filter_map(dead));
+
     let claims = claims(history);
     let mut by_key: BTreeMap<&str, Vec<&Claim<'_>>> = BTreeMap::new();
     for claim in claims.iter().filter(|claim| !forgotten.contains(claim.key)) {
@@ -67,15 +73,18 @@ pub fn judge(history: &[Entry], level: Level) -> Vec<Violation> {
             found.extend(believers(history, key, claims));
         }
     }
+
     if level >= Level::Exclusion {
         found.extend(times(history));
         found.extend(losses(history, &claims, &forgotten));
         found.extend(tries(history));
     }
+
     found
 }
 
-/// Violations that do not depend on the servers' data.
+/// Converts an entry that is a violation in itself, at every level: a stuck key or a sidecar's
+/// exit.
 fn dead(entry: &Entry) -> Option<Violation> {
     match &entry.what {
         What::Stuck { key, answer } => Some(Violation::Stuck {
@@ -90,7 +99,8 @@ fn dead(entry: &Entry) -> Option<Violation> {
     }
 }
 
-/// Laws 1 and 13.
+/// Checks that the leases of one key overlap only if both are shared (invariants: Mutual exclusion,
+/// Reported expiries are binding). `intervals` must be sorted by grant time.
 fn believers(history: &[Entry], key: &str, claims: &[&Claim<'_>]) -> Vec<Violation> {
     let mut found = Vec::new();
     for (place, first) in claims.iter().enumerate() {
@@ -100,7 +110,7 @@ fn believers(history: &[Entry], key: &str, claims: &[&Claim<'_>]) -> Vec<Violati
                 found.push(Violation::TwoBelievers {
                     key: key.to_owned(),
                     leases: (first.lease, second.lease),
-                    early: first.end - second.granted,
+                    overlap: first.end - second.granted,
                     faults: during(history, first.granted, second.granted),
                 });
             }
@@ -109,9 +119,10 @@ fn believers(history: &[Entry], key: &str, claims: &[&Claim<'_>]) -> Vec<Violati
     found
 }
 
-/// Law 2.
+/// Checks that the tokens of one key are unique and increase (invariant: Increasing tokens).
 fn tokens(key: &str, claims: &[&Claim<'_>]) -> Vec<Violation> {
     let mut found = Vec::new();
+
     let mut seen = BTreeSet::new();
     for claim in claims {
         if !seen.insert(claim.token) {
@@ -121,10 +132,13 @@ fn tokens(key: &str, claims: &[&Claim<'_>]) -> Vec<Violation> {
             });
         }
     }
+
     let mut by_asked = claims.to_vec();
     by_asked.sort_by_key(|claim| claim.asked);
-    // Claims are sorted by their grants, so one pass finds the largest token that was answered before each request.
-    let (mut answered, mut largest) = (claims.iter().peekable(), 0);
+    // The intervals are sorted by grant time, so a single pass finds the highest token that had
+    // been granted before each request was sent.
+    let mut answered = claims.iter().peekable();
+    let mut largest = 0;
     for claim in by_asked {
         while let Some(earlier) = answered.next_if(|earlier| earlier.granted <= claim.asked) {
             largest = largest.max(earlier.token);
@@ -136,10 +150,12 @@ fn tokens(key: &str, claims: &[&Claim<'_>]) -> Vec<Violation> {
             });
         }
     }
+
     found
 }
 
-/// No resource went back to an earlier token or value.
+/// Checks that no resource applied a write with a stale token, or one that was based on a stale
+/// read.
 fn resources(history: &[Entry]) -> Vec<Violation> {
     let mut found = Vec::new();
     let mut resources: BTreeMap<&str, (u64, i64)> = BTreeMap::new();
@@ -165,13 +181,15 @@ fn resources(history: &[Entry]) -> Vec<Violation> {
                     values: (*current, *read),
                 });
             }
-            (*seen, *current) = (*token, *value);
+
+            *seen = *token;
+            *current = *value;
         }
     }
     found
 }
 
-/// The promised expiry of a lease never decreases, and its two forms agree.
+/// Checks that the reported expiry of a lease never decreases, and that its two forms agree.
 fn times(history: &[Entry]) -> Vec<Violation> {
     let mut found = Vec::new();
     let mut latest: BTreeMap<u32, u64> = BTreeMap::new();
@@ -179,26 +197,29 @@ fn times(history: &[Entry]) -> Vec<Violation> {
         let (What::Granted { told, .. } | What::Told(told)) = &entry.what else {
             continue;
         };
-        let (Told { until, valid }, lease) = (*told, entry.lease);
+        let Told { until, valid } = *told;
+        let lease = entry.lease;
+
         let last = latest.entry(lease).or_default();
         if valid + ROUNDING < *last {
             found.push(Violation::ToldFell {
                 lease,
-                by: *last - valid,
+                decrease: *last - valid,
             });
         }
         *last = valid.max(*last);
+
         if valid + ROUNDING < until {
             found.push(Violation::ToldTooMuch {
                 lease,
-                by: until - valid,
+                excess: until - valid,
             });
         }
     }
     found
 }
 
-/// The faults in an interval, for the report.
+/// Returns the names of the faults that were active between `from` and `to`, for the report.
 fn during(history: &[Entry], from: u64, to: u64) -> Vec<String> {
     let faults = history.iter().filter_map(|entry| match &entry.what {
         What::Fault { name, began, .. } if *began <= to && from <= entry.at => Some(name.clone()),
@@ -207,8 +228,9 @@ fn during(history: &[Entry], from: u64, to: u64) -> Vec<String> {
     faults.collect()
 }
 
-/// Whether a fault that may cost leases was active, or ended less than `settled` ago. If `only` is none, it may have
-/// affected any sidecar.
+/// Returns whether a fault that may cost leases overlaps the interval, counting `recovery_time`
+/// after its end as part of the fault. Considers only the faults that affect `sidecar`, or all
+/// faults if that is `None`.
 fn is_disturbed(
     history: &[Entry],
     only: Option<usize>,
@@ -229,7 +251,7 @@ fn is_disturbed(
     })
 }
 
-/// Leases survive the faults that their sidecar can compensate.
+/// Checks that every lost lease has a legitimate cause.
 fn losses(history: &[Entry], claims: &[Claim<'_>], forgotten: &BTreeSet<&str>) -> Vec<Violation> {
     let mut found = Vec::new();
     for entry in history {
@@ -240,6 +262,9 @@ fn losses(history: &[Entry], claims: &[Claim<'_>], forgotten: &BTreeSet<&str>) -
         let Some(first) = of_lease.next() else {
             continue;
         };
+
+        // A loss is expected if one of the lease's keys was deleted, if the lease reached one of
+        // its own limits or was not renewed in time by its worker, or if a harmful fault occurred.
         let is_excused = forgotten.contains(first.key)
             || of_lease.any(|claim| forgotten.contains(claim.key))
             || !FAILURES.contains(&reason.as_str())
@@ -261,12 +286,14 @@ fn losses(history: &[Entry], claims: &[Claim<'_>], forgotten: &BTreeSet<&str>) -
     found
 }
 
-/// The number of tries that law 10 applies to: on free keys, without a recent fault.
+/// Counts the try-locks that must be granted, because their key was free and there was no recent
+/// fault (invariant: Prompt release).
 pub fn free_tries(history: &[Entry]) -> usize {
     let uses = claim::uses(history);
     on_free_keys(&uses, &calm_tries(history, &uses)).len()
 }
 
+/// Returns the try-locks that no recent fault can have affected.
 fn calm_tries<'a>(history: &[Entry], uses: &'a [Use<'a>]) -> Vec<&'a Use<'a>> {
     let is_calm = |one: &&Use<'_>| {
         one.is_try && !is_disturbed(history, None, (one.asked, one.answered), EXPIRED)
@@ -274,6 +301,7 @@ fn calm_tries<'a>(history: &[Entry], uses: &'a [Use<'a>]) -> Vec<&'a Use<'a>> {
     uses.iter().filter(is_calm).collect()
 }
 
+/// Returns the try-locks that overlap no other request for the same key.
 fn on_free_keys<'a>(uses: &[Use<'_>], tries: &[&'a Use<'a>]) -> Vec<&'a Use<'a>> {
     let is_free = |one: &&Use<'_>| {
         let meets = |other: &Use<'_>| {
@@ -285,20 +313,24 @@ fn on_free_keys<'a>(uses: &[Use<'_>], tries: &[&'a Use<'a>]) -> Vec<&'a Use<'a>>
     tries.iter().copied().filter(|one| is_free(one)).collect()
 }
 
-/// Law 10: a try on an unused key is granted, and no sidecar withholds a key from the others.
+/// Checks that try-locks on free keys are granted, and that no sidecar withholds a key from the
+/// others (invariant: Prompt release).
 fn tries(history: &[Entry]) -> Vec<Violation> {
     let uses = claim::uses(history);
     let calm = calm_tries(history, &uses);
-    let share = |of: &[&Use<'_>]| Violation::FreeRefused {
-        refused: of.iter().filter(|one| !one.is_granted).count(),
-        of: of.len(),
+    let share = |requests: &[&Use<'_>]| Violation::FreeRefused {
+        refused: requests.iter().filter(|one| !one.is_granted).count(),
+        total: requests.len(),
     };
+
     let free = on_free_keys(&uses, &calm);
     let refused = free.iter().filter(|one| !one.is_granted).count();
     let mut found = Vec::new();
     if refused > 1 && refused * TRIES > free.len() {
         found.push(share(&free));
     }
+
+    // A sidecar is starved if all of its try-locks are refused while those of others succeed.
     let sidecars: BTreeSet<_> = calm.iter().map(|one| one.sidecar).collect();
     for sidecar in sidecars {
         let (own, others): (Vec<&Use<'_>>, Vec<&Use<'_>>) =
@@ -308,5 +340,6 @@ fn tries(history: &[Entry]) -> Vec<Violation> {
             found.push(share(&own));
         }
     }
+
     found
 }

@@ -1,4 +1,4 @@
-//! The environment of a run: servers, sidecars, and a proxy for each connection between them.
+//! Starts the servers and the sidecars, with a proxy between each sidecar and each server.
 
 use std::{ffi::OsString, fs, path::Path, time::Duration};
 
@@ -20,7 +20,7 @@ use crate::{
         packets::Packets,
         pgbouncer::PgBouncer,
         postgres::{PostgresOptions, PostgresServer},
-        proxy::{Fault as Trouble, Proxy},
+        proxy::{Fault as ProxyFault, Proxy},
         redis::{RedisOptions, RedisServer},
         sentinel::{PRIMARY, SentinelOptions, SentinelSet},
         zookeeper::ensemble::ZookeeperEnsemble,
@@ -28,11 +28,12 @@ use crate::{
     sidecar::Sidecar,
 };
 
-/// How long a Redis with a replica is silent before it is replaced. On a busy machine a server may be silent for a second without a
-/// fault, and a failover without one would count as a violation.
+/// How long a Redis primary must be unresponsive before its replica replaces it. On a busy machine
+/// a healthy server may not respond for a second, and the resulting failover would be reported as a
+/// violation.
 const REPLACED_AFTER: Duration = Duration::from_secs(2);
 
-/// The servers of a backend.
+/// The running servers of the backend under test.
 pub(super) enum Servers {
     Redis(Vec<RedisServer>),
     Sentinel(SentinelSet),
@@ -44,15 +45,16 @@ pub(super) enum Servers {
     Bucket(BucketServer),
 }
 
-/// A sidecar, its policies, and its proxies to the servers.
+/// A sidecar, its policy directory, and its proxies to the servers.
 pub(super) struct Pod {
     pub(super) sidecar: Sidecar,
     links: Vec<Proxy>,
+    /// The `spec.backend` of the pod's policies.
     backend: Value,
     policies: TempDir,
 }
 
-/// A temporary change of a policy.
+/// A temporary change to the policies. The default value restores the original ones.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
 pub(super) struct Edit {
     pub(super) ttl: Option<Duration>,
@@ -62,12 +64,12 @@ pub(super) struct Edit {
     pub(super) is_unconfirmed: bool,
 }
 
-/// The whole environment. Dropping it ends every process.
+/// All servers and sidecars of a run. Dropping the harness kills their processes.
 pub(super) struct Bed {
     pub(super) backend: Backend,
     pub(super) pods: Vec<Pod>,
     pub(super) servers: Servers,
-    /// None if packets cannot be dropped; data is delayed instead.
+    /// Drops packets. If this is `None`, data is delayed instead.
     pub(super) packets: Option<Packets>,
 }
 
@@ -78,10 +80,13 @@ impl Bed {
         for number in 0..SIDECARS {
             pods.push(Pod::start(backend, &servers, number).await);
         }
-        // The first lock takes longer, because tables are created and Redlock nodes count only after the longest ttl.
+
+        // The first acquire is slow: tables have to be created, and Redlock nodes only count
+        // towards the quorum once they have been up for the maximum ttl.
         for pod in &pods {
             pod.until_it_grants().await;
         }
+
         Self {
             backend,
             pods,
@@ -95,11 +100,12 @@ impl Servers {
     fn start(backend: Backend) -> Self {
         let options = |appendonly| RedisOptions {
             appendonly,
-            // The tests kill processes, not machines, and written data survives the end of a process without an fsync.
+            // The tests kill processes, not machines, so written data survives without an fsync.
             directives: vec!["appendfsync no".to_owned()],
             ..RedisOptions::default()
         };
         let redis = |appendonly| RedisServer::start(options(appendonly));
+
         match backend {
             Backend::Redis => Self::Redis(vec![redis(true)]),
             Backend::Sentinel => Self::Sentinel(SentinelSet::start_with(SentinelOptions {
@@ -128,7 +134,7 @@ impl Servers {
         }
     }
 
-    /// The ports for sidecars.
+    /// Returns the ports that sidecars connect to, each of which gets a proxy.
     fn ports(&self) -> Vec<u16> {
         match self {
             Self::Redis(nodes) => nodes.iter().map(RedisServer::port).collect(),
@@ -154,17 +160,21 @@ impl Pod {
         for port in &ports {
             links.push(Proxy::start(*port).await);
         }
+
         if matches!(servers, Servers::Sentinel(_) | Servers::Cluster(_)) {
-            // They name each other.
+            // These servers tell clients each other's addresses, so the proxies must replace the
+            // ports in responses with those of the matching proxies.
             for link in &links {
                 let proxies = links.iter().map(Proxy::port);
                 link.rename(ports.iter().copied().zip(proxies));
             }
         }
+
         let mut environment = Vec::new();
         if !backend.is_best_effort() {
-            // As the injector sets it: SIGTERM releases no lease of a policy for `Correctness`. The workers go on, so
-            // the exception for `Efficiency` would show as a violation.
+            // The injector sets this too. Even so, SIGTERM must release no lease of a `Correctness`
+            // policy. `Efficiency` policies are left out: their leases may be released, which would
+            // be reported as a violation because the workers keep running.
             environment.push(("PAWL_ON_TERM", OsString::from("release")));
         }
         if backend == Backend::Bucket {
@@ -178,11 +188,14 @@ impl Pod {
             let path = OsString::from(server.kubeconfig_at(&account, &url));
             environment.push(("KUBECONFIG", path));
         }
-        let policies = TempDir::with_prefix("pawl-policies-").expect("the folder can be created");
+
+        let policies =
+            TempDir::with_prefix("pawl-policies-").expect("the directory can be created");
         let document = spec(backend, &links);
         for name in [PLAIN, IDLE] {
             write(policies.path(), backend, &document, name, Edit::default());
         }
+
         let name = format!("pod-{number}");
         Self {
             sidecar: Sidecar::start_with(&environment, &name, policies.path()).await,
@@ -192,6 +205,7 @@ impl Pod {
         }
     }
 
+    /// Waits until the sidecar grants a lock, and panics if that takes more than about 30 s.
     async fn until_it_grants(&self) {
         let path = format!("/v1/locks/{PLAIN}/first");
         for _ in 0..600 {
@@ -202,21 +216,22 @@ impl Pod {
             }
             sleep(Duration::from_millis(50)).await;
         }
+
         panic!("no lock within 30 s: {}", self.sidecar.log());
     }
 
-    /// Changes its policies, or restores them.
+    /// Rewrites both of the pod's policies with `edit` applied.
     pub(super) fn edit(&self, backend: Backend, edit: Edit) {
         for name in [PLAIN, IDLE] {
             write(self.policies.path(), backend, &self.backend, name, edit);
         }
     }
 
-    pub(super) fn set_links(&self, trouble: Trouble) {
+    pub(super) fn set_links(&self, trouble: ProxyFault) {
         self.links.iter().for_each(|link| link.set(trouble));
     }
 
-    /// The ports of its proxies to the servers.
+    /// Returns the ports that the pod's proxies listen on.
     pub(super) fn ports(&self) -> impl Iterator<Item = u16> {
         self.links.iter().map(Proxy::port)
     }
@@ -225,17 +240,19 @@ impl Pod {
         self.links.iter().for_each(Proxy::cut);
     }
 
-    /// Ends it with this signal, or after a timeout with SIGKILL, and restarts it.
+    /// Sends `signal` to the sidecar, waits for it to exit, and restarts it.
     pub(super) async fn restart(&mut self, signal: Signal) {
         const PATIENCE: Duration = Duration::from_secs(5);
+
         self.sidecar.signal(signal);
         let ended = async {
             while !self.sidecar.has_ended() {
                 tokio::time::sleep(Duration::from_millis(10)).await;
             }
         };
-        // If it does not end in time, the restart kills it.
+        // If the sidecar does not exit in time, the restart kills it.
         drop(tokio::time::timeout(PATIENCE, ended).await);
+
         self.sidecar.start_again().await;
     }
 }
@@ -245,16 +262,17 @@ fn addresses(links: &[Proxy]) -> Vec<String> {
     ports.map(|port| format!("127.0.0.1:{port}")).collect()
 }
 
-/// The policy's `backend`, with the addresses of these proxies.
+/// Builds a policy's `spec.backend`, which reaches the servers through `proxies`.
 fn spec(backend: Backend, links: &[Proxy]) -> Value {
     let redis = |link: &Proxy| json!({ "url": format!("redis://127.0.0.1:{}", link.port()) });
     let postgres = |mode: &str| {
         let url = format!("postgres://postgres@127.0.0.1:{}/postgres", links[0].port());
         json!({ "postgres": { "url": url, "mode": mode } })
     };
+
     match backend {
         Backend::Redis => json!({ "redis": redis(&links[0]) }),
-        // With one replica, each lock that it confirmed survives a failover.
+        // There is only one replica, so every lock that it has acknowledged survives a failover.
         Backend::Sentinel => {
             let sentinel = json!({ "masterName": PRIMARY, "nodes": addresses(&links[..3]) });
             json!({ "redis": { "sentinel": sentinel, "waitReplicas": 1 } })
@@ -279,19 +297,22 @@ fn spec(backend: Backend, links: &[Proxy]) -> Value {
         }
         Backend::Bucket => {
             let endpoint = format!("http://127.0.0.1:{}", links[0].port());
-            json!({ "bucket": { "url": bucket::URL, "region": bucket::REGION, "endpoint": endpoint } })
+            json!({
+                "bucket": { "url": bucket::URL, "region": bucket::REGION, "endpoint": endpoint }
+            })
         }
         Backend::Kubernetes => json!({ "kubernetes": {} }),
     }
 }
 
-/// Replaces a policy atomically, as the kubelet does.
+/// Replaces a policy file atomically, as the kubelet does, or removes it if `edit` says so.
 fn write(folder: &Path, backend: Backend, document: &Value, name: &str, edit: Edit) {
     let path = folder.join(format!("{name}.json"));
     if edit.is_removed {
-        fs::remove_file(path).expect("the policy is there");
+        fs::remove_file(path).expect("the policy file exists");
         return;
     }
+
     let text = |time: Duration| format!("{}ms", time.as_millis());
     let mut spec = json!({
         "purpose": if backend.is_best_effort() { "Efficiency" } else { "Correctness" },
@@ -310,16 +331,18 @@ fn write(folder: &Path, backend: Backend, document: &Value, name: &str, edit: Ed
         spec["backend"]["redis"]["waitReplicas"] = 0.into();
     }
     if let Some(prefix) = edit.prefix {
-        // The two policies must have separate keys.
+        // The two policies must not share keys.
         spec["keys"] = json!({ "prefix": format!("{prefix}-{name}") });
     }
+
     let policy = json!({
         "apiVersion": "pawl.dev/v1alpha1",
         "kind": "LockPolicy",
         "metadata": { "name": name, "namespace": "e2e" },
         "spec": spec,
     });
+
     let draft = folder.join(format!(".{name}"));
-    fs::write(&draft, policy.to_string()).expect("the folder can be written");
-    fs::rename(draft, path).expect("the folder can be written");
+    fs::write(&draft, policy.to_string()).expect("the directory is writable");
+    fs::rename(draft, path).expect("the directory is writable");
 }

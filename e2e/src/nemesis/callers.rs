@@ -1,4 +1,4 @@
-//! Faults that involve callers of their own.
+//! Faults that send their own requests to a sidecar, in addition to those of the workers.
 
 use std::time::Duration;
 
@@ -21,9 +21,13 @@ use crate::{
 };
 
 impl Bed {
-    /// Sends one acquire on two connections, resets one of them, and works for longer than a ttl without a call.
+    /// Tests that a lease survives the reset of one of two connections that received its grant.
+    ///
+    /// Sends the same acquire on two connections with one `Idempotency-Key`, resets the first, and
+    /// then holds the lease for longer than a ttl without sending a request.
     pub(super) async fn reset_caller(&self, stage: &Stage, sidecar: usize) -> Result<(), Error> {
-        let (address, lease) = (self.pods[sidecar].sidecar.api, stage.lease());
+        let address = self.pods[sidecar].sidecar.api;
+        let lease = stage.lease();
         let key = format!("reset-{:x}", rand::random::<u64>());
         let path = format!("/v1/locks/{PLAIN}/{key}");
         let ask = What::Ask {
@@ -33,6 +37,8 @@ impl Bed {
             is_renewed: true,
         };
         stage.note(sidecar, lease, ask);
+
+        // The first connection waits until its response arrives, but never reads it.
         let before = stage.now();
         let mut unread = TcpStream::connect(address).await?;
         let request = format!(
@@ -40,12 +46,14 @@ impl Bed {
         );
         unread.write_all(request.as_bytes()).await?;
         unread.peek(&mut [0]).await?;
+
+        // The second connection repeats the request and receives the same grant.
         let mut caller = Connection::open(address).await?;
         let (_, grant) = caller.send_once(Method::POST, &path, "", &key).await?;
-        let Lease { id, token, .. } = Lease::read(&grant).ok_or("it is refused")?;
+        let Lease { id, token, .. } = Lease::read(&grant).ok_or("the acquire was refused")?;
         let told = stage
             .validity(before, &serde_json::from_slice(&grant)?)
-            .ok_or("a grant says when it ends")?;
+            .ok_or("the grant has no expiry")?;
         stage.note(
             sidecar,
             lease,
@@ -54,14 +62,18 @@ impl Bed {
                 told,
             },
         );
+
         // The kernel resets a connection that is closed with unread data.
         drop(unread);
         sleep(self.backend.ttl().mul_f32(1.25)).await;
+
         stage.note(sidecar, lease, What::Release);
         let (status, _) = caller
             .send(Method::DELETE, &format!("/v1/leases/{id}"), "")
             .await?;
-        // No limit of the lease is reached, so each reason counts as a failure.
+
+        // The lease has reached none of its own limits, so any loss is a failure. It is recorded
+        // with a reason that the checker treats as one.
         let lost = What::Lost {
             reason: "expired".to_owned(),
         };
@@ -74,16 +86,21 @@ impl Bed {
                 What::Released
             },
         );
+
         Ok(())
     }
 
-    /// Delays the replica by up to 50 ms, while many callers acquire keys that each wait for it.
+    /// Repeatedly pauses the replica for 50 ms, while 200 callers send acquires that each wait for
+    /// the replica's acknowledgement. Does nothing unless the backend is Sentinel.
     pub(super) async fn delay_replica(&self, sidecar: usize, time: Duration) {
         let Servers::Sentinel(set) = &self.servers else {
             return;
         };
+
         let (_, replica) = block_in_place(|| set.pair().settled());
-        let (address, end) = (self.pods[sidecar].sidecar.api, Instant::now() + time);
+        let address = self.pods[sidecar].sidecar.api;
+        let end = Instant::now() + time;
+
         let mut callers = JoinSet::new();
         for _ in 0..200 {
             callers.spawn(async move {
@@ -95,12 +112,14 @@ impl Bed {
                 Ok::<_, Error>(())
             });
         }
+
         while Instant::now() < end {
             replica.pause();
             sleep(Duration::from_millis(50)).await;
             replica.resume();
             sleep(Duration::from_millis(5)).await;
         }
+
         callers.join_all().await;
     }
 }

@@ -1,4 +1,4 @@
-//! Faults of Redis servers whose primaries are replaced by their replicas.
+//! Injects faults into replicated Redis deployments, where a replica takes over from its primary.
 
 use std::time::Duration;
 
@@ -10,16 +10,17 @@ use super::{
 };
 use crate::server::{redis::RedisServer, replication::Pair};
 
-/// The number of primaries of a Redis Cluster.
+/// The number of primaries in the Redis Cluster.
 const SHARDS: usize = 3;
 
 impl Bed {
-    /// Executes a fault of servers that have replicas. Returns false if the fault or the servers are of a
-    /// different kind.
+    /// Injects `fault` if it is a server fault and the servers have replicas. Otherwise does
+    /// nothing and returns `false`. `shard` selects the primary.
     pub(super) async fn replace_servers(&self, fault: Fault, number: usize) -> bool {
         let ttl = self.backend.ttl();
         let fail_over =
             || block_in_place(|| self.servers.fail_over(fault, number, ttl.mul_f32(1.25)));
+
         match fault {
             _ if self.servers.pairs().is_empty() => return false,
             Fault::PauseServer
@@ -33,8 +34,9 @@ impl Bed {
                     ..Edit::default()
                 };
                 self.edit(unconfirmed, Duration::ZERO).await;
-                // Leases of the policy before end first.
+                // Let the leases that were granted under the previous policy expire first.
                 sleep(ttl).await;
+
                 fail_over();
                 self.edit(Edit::default(), Duration::ZERO).await;
             }
@@ -45,7 +47,7 @@ impl Bed {
 }
 
 impl Servers {
-    /// The primaries with their replicas.
+    /// Returns each primary with its replica, or nothing if the servers are not replicated.
     fn pairs(&self) -> Vec<Pair<'_>> {
         match self {
             Self::Sentinel(set) => vec![set.pair()],
@@ -54,7 +56,7 @@ impl Servers {
         }
     }
 
-    /// The Redis servers that accept writes.
+    /// Returns the Redis servers that currently accept writes.
     pub(super) fn primaries(&self) -> Vec<&RedisServer> {
         match self {
             Self::Redis(nodes) => nodes.iter().collect(),
@@ -62,10 +64,12 @@ impl Servers {
         }
     }
 
-    /// Executes a fault of one primary, or of all, and waits until each has a replica with all of its writes.
+    /// Injects a fault into one primary, or into all of them for a restart. Then waits until every
+    /// primary has a replica that has caught up.
     fn fail_over(&self, fault: Fault, number: usize, time: Duration) {
         let pairs = self.pairs();
         let pair = pairs[number % pairs.len()];
+
         match (fault, self) {
             (Fault::PauseServer, _) => pair.pause_primary(time),
             (Fault::CrashServer, _) => pair.crash_primary(),
@@ -77,6 +81,7 @@ impl Servers {
             }
             _ => {}
         }
+
         for pair in pairs {
             pair.settled();
         }

@@ -6,117 +6,123 @@ use rand::{RngExt as _, SeedableRng as _, rngs::StdRng, seq::SliceRandom as _};
 
 use crate::history::judge::Level;
 
-/// The number of sidecars.
+/// The number of sidecars that share the servers.
 pub const SIDECARS: usize = 3;
 
-/// The backend of the locks.
+/// The backend under test, with the topology of its servers.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Backend {
     /// One Redis that persists every write.
     Redis,
-    /// A Redis with a replica behind three Sentinels.
+    /// A Redis primary and its replica, monitored by three Sentinels.
     Sentinel,
     /// A Redis Cluster of three primaries with a replica each.
     Cluster,
     /// Three Redis servers without persistence.
     Redlock,
-    /// Postgres, mode Advisory.
+    /// Postgres in `Advisory` mode.
     Advisory,
-    /// Postgres, mode Row.
+    /// Postgres in `Row` mode.
     Row,
-    /// Postgres, mode Row through PgBouncer in transaction mode.
+    /// Postgres in `Row` mode, behind PgBouncer with transaction pooling.
     Pooled,
-    /// A cluster of three members of etcd.
+    /// A three-member etcd cluster.
     Etcd,
     /// An ensemble of three ZooKeeper servers.
     Zookeeper,
-    /// Leases of an API server.
+    /// Lease objects in a Kubernetes API server.
     Kubernetes,
-    /// A bucket of MinIO.
+    /// A MinIO bucket.
     Bucket,
 }
 
-/// Faults of sidecars, servers and the connections between them.
+/// A fault of a sidecar, a server, the network between them, or a policy.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Fault {
-    /// SIGSTOP, followed by SIGCONT after more than a ttl.
+    /// A sidecar receives SIGSTOP, and SIGCONT after more than a ttl.
     StopSidecar,
-    /// SIGTERM, followed by a restart.
+    /// A sidecar receives SIGTERM and is restarted.
     TermSidecar,
-    /// SIGKILL, followed by a restart.
+    /// A sidecar receives SIGKILL and is restarted.
     KillSidecar,
-    /// Its connections are closed.
+    /// A sidecar's connections to the servers are closed.
     ResetLinks,
-    /// Its connections become permanently silent; new ones work.
+    /// A sidecar's open connections silently discard all data from now on. New connections work.
     StallLinks,
-    /// Data between it and the server is delayed for more than a ttl, and then arrives.
+    /// All data between a sidecar and the servers is delayed for more than a ttl, and then
+    /// delivered.
     HoldLinks,
-    /// Only its requests are delayed.
+    /// Like `DelayTraffic`, but only for the sidecar's requests.
     HoldRequests,
-    /// Only its answers are delayed.
+    /// Like `DelayTraffic`, but only for the servers' responses.
     HoldAnswers,
-    /// Packets between it and the server are dropped for more than a ttl.
+    /// All packets between a sidecar and the servers are dropped for more than a ttl.
     LoseLinks,
-    /// Only the packets that it sends are dropped.
+    /// Like `DropTraffic`, but only for the packets that the sidecar sends.
     LoseRequests,
-    /// Only the packets that it receives are dropped.
+    /// Like `DropTraffic`, but only for the packets that the servers send.
     LoseAnswers,
-    /// SIGSTOP of the server, followed by SIGCONT after more than a ttl. A server with a replica is replaced meanwhile.
+    /// The servers receive SIGSTOP, and SIGCONT after more than a ttl. With replication, only one
+    /// primary is paused, and its replica takes over.
     PauseServer,
-    /// The server is killed and restarted with its data.
+    /// All servers are killed and restarted with their data.
     RestartServer,
     /// One of several servers is killed and restarted without its data.
     EmptyOneServer,
     /// All servers are killed and restarted without their data.
     EmptyServers,
-    /// SIGKILL of one process of the server, which then recovers from a crash. In a cluster it is the leader.
+    /// One server process receives SIGKILL and then recovers from the crash. In a cluster, the
+    /// leader or a primary is killed.
     CrashServer,
-    /// The first of several servers cannot reach the others for more than a ttl, but serves connections.
+    /// One of several servers is cut off from the others for more than a ttl, but still accepts
+    /// clients.
     IsolateServer,
-    /// The slots of all keys of a node move to another node.
+    /// All hash slots that contain keys move from one Redis Cluster node to another.
     MoveSlots,
-    /// A replica without the newest writes replaces its primary, and no lock waited for replicas.
+    /// A replica that lacks the latest writes replaces its primary, while the policies do not wait
+    /// for replicas.
     LoseWrites,
     /// An administrator terminates all sessions.
     EndSessions,
-    /// An administrator revokes all leases of the server.
+    /// An administrator revokes all etcd leases.
     RevokeLeases,
     /// An administrator keeps the row of a free key locked for more than a ttl.
     LockRow,
     /// The server refuses writes for a quarter of a ttl.
     RefuseWrites,
-    /// A dump is restored that lacks the newest leases.
+    /// A dump that lacks the latest leases is restored.
     RestoreDump,
-    /// The replica answers late, and many acquires wait for it.
+    /// The replica lags while many acquires wait for its acknowledgement.
     DelayReplica,
-    /// One of two connections that got the same grant is reset.
+    /// Two connections to a sidecar receive the same grant, and one of them is reset.
     ResetCaller,
-    /// A key is deleted at the server.
+    /// One key of a multi-key lease is deleted from the servers.
     ForgetKey,
-    /// `lease.ttl` is changed and restored.
+    /// The policies' `lease.ttl` is increased and then restored.
     EditTimes,
-    /// The policy is removed and restored.
+    /// The policies are removed and then restored.
     RemovePolicy,
-    /// `keys.prefix` is changed on one sidecar after another, and restored.
+    /// The policies' `keys.prefix` is changed on one sidecar after another, and then restored.
     MovePolicy,
 }
 
-/// A round: workers run while these faults occur one after another.
+/// The faults of one round, and the guarantees that must hold despite them.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Plan {
-    /// The source of all random decisions.
+    /// The seed for the choice of faults and for the workers' operations.
     pub seed: u64,
     /// The guarantees that the history is checked for.
     pub level: Level,
-    /// The faults, in this order.
+    /// The faults, in the order in which they are injected.
     pub faults: Vec<Fault>,
 }
 
 impl Plan {
-    /// The round of a seed in which the servers keep their data: every fault that the backend supports, in random
-    /// order.
+    /// Generates a round in which the servers keep their data, so that all guarantees must hold. It
+    /// has the faults that the backend must tolerate, in random order.
     pub fn strict(backend: Backend, seed: u64) -> Self {
-        // Each fault takes longer with ttls of five seconds and more.
+        // With Kubernetes the ttl is five seconds, so each fault takes longer and a round has fewer
+        // of them.
         let most = if backend == Backend::Kubernetes {
             5
         } else {
@@ -125,7 +131,8 @@ impl Plan {
         Self::draw(seed, Level::Exclusion, backend.faults(), most)
     }
 
-    /// The round of a seed in which the servers lose their data, if the backend can.
+    /// Generates a round with a single fault that is allowed to break mutual exclusion: the servers
+    /// lose data, or an `Efficiency` policy moves. Returns `None` if the backend has no such fault.
     pub fn lossy(backend: Backend, seed: u64) -> Option<Self> {
         let (level, fault) = match (backend, seed % 2) {
             (Backend::Redis | Backend::Redlock, 0) => (Level::Tokens, Fault::EmptyServers),
@@ -140,7 +147,9 @@ impl Plan {
         let mut dice = StdRng::seed_from_u64(seed);
         faults.shuffle(&mut dice);
         faults.truncate(most);
-        // A disconnection takes longer than a ttl, so a round has only one for each direction: delayed or dropped.
+
+        // Each network fault takes longer than a ttl, so a round has only one for each direction,
+        // which either delays or drops the traffic.
         for fault in &mut faults {
             *fault = match *fault {
                 Fault::HoldLinks if dice.random() => Fault::LoseLinks,
@@ -149,6 +158,7 @@ impl Plan {
                 other => other,
             };
         }
+
         Self {
             seed,
             level,
@@ -158,7 +168,7 @@ impl Plan {
 }
 
 impl Backend {
-    /// All backends.
+    /// Every backend that the nemesis can test.
     pub const ALL: [Self; 11] = [
         Self::Redis,
         Self::Sentinel,
@@ -173,7 +183,8 @@ impl Backend {
         Self::Bucket,
     ];
 
-    /// Whether its policies are for `Efficiency`.
+    /// Returns whether the backend's policies have the purpose `Efficiency` rather than
+    /// `Correctness`.
     pub const fn is_best_effort(self) -> bool {
         matches!(
             self,
@@ -181,7 +192,7 @@ impl Backend {
         )
     }
 
-    /// Its name in `make nemesis BACKEND=…`.
+    /// Returns the name that selects the backend in `make nemesis BACKEND=…`.
     pub const fn name(self) -> &'static str {
         match self {
             Self::Redis => "redis",
@@ -198,8 +209,9 @@ impl Backend {
         }
     }
 
-    /// Whether its rounds run only if it is named: a round with Leases takes longer than all others, and one with many servers
-    /// would take time from the others.
+    /// Returns whether `make nemesis` runs the backend only if `BACKEND` names it. These backends
+    /// either have much longer rounds, or start so many servers that they would slow down the
+    /// others.
     pub const fn is_optional(self) -> bool {
         matches!(
             self,
@@ -207,17 +219,18 @@ impl Backend {
         )
     }
 
-    /// The ttl of its policies.
+    /// Returns the `lease.ttl` of the backend's policies.
     pub const fn ttl(self) -> Duration {
         match self {
             Self::Kubernetes | Self::Bucket => Duration::from_secs(5),
-            // A call may wait for replicas for half a second, so a silent connection is noticed later.
+            // A call may wait half a second for replicas, so it takes longer to detect an
+            // unresponsive connection.
             Self::Sentinel | Self::Cluster => Duration::from_secs(3),
             _ => Duration::from_secs(2),
         }
     }
 
-    /// The longest ttl that its policies allow.
+    /// Returns the `lease.maxTtl` of the backend's policies.
     pub const fn max_ttl(self) -> Duration {
         match self {
             Self::Kubernetes | Self::Bucket => Duration::from_secs(7),
@@ -225,7 +238,7 @@ impl Backend {
         }
     }
 
-    /// The faults under which it must keep all promises.
+    /// Returns the faults under which the backend must keep all guarantees.
     fn faults(self) -> Vec<Fault> {
         use Fault::{
             CrashServer, DelayReplica, EditTimes, EmptyOneServer, EndSessions, ForgetKey,
@@ -233,6 +246,7 @@ impl Backend {
             MoveSlots, PauseServer, RefuseWrites, RemovePolicy, ResetCaller, ResetLinks,
             RestartServer, RestoreDump, RevokeLeases, StallLinks, StopSidecar, TermSidecar,
         };
+
         let mut faults = vec![
             StopSidecar,
             TermSidecar,
@@ -246,6 +260,7 @@ impl Backend {
             EditTimes,
             RemovePolicy,
         ];
+
         faults.extend_from_slice(match self {
             Self::Redis => &[RestartServer, EndSessions, ForgetKey, ResetCaller],
             Self::Sentinel => &[
@@ -282,7 +297,7 @@ impl Backend {
 }
 
 impl Fault {
-    /// Whether the fault affects one sidecar instead of all.
+    /// Returns whether the fault affects only one sidecar rather than all of them.
     pub const fn is_local(self) -> bool {
         matches!(
             self,
@@ -300,7 +315,7 @@ impl Fault {
         )
     }
 
-    /// Whether leases with a ttl of 2 s or more must survive the fault.
+    /// Returns whether leases with a ttl of 2 s or more must survive the fault.
     pub const fn is_harmless(self) -> bool {
         matches!(
             self,

@@ -1,4 +1,5 @@
-//! The state that workers share: a clock, the resources that locks protect, and the history.
+//! The state that the workers of a round share: a clock, the resources that the locks protect, and
+//! the history.
 
 use std::{
     collections::BTreeMap,
@@ -17,19 +18,20 @@ use tokio::{sync::watch, time::timeout};
 
 use crate::history::{BUSY, Entry, Told, What};
 
-/// A number for each key, and the largest token that was presented with it.
+/// The protected resource of each key: its counter, and the highest token that it has seen.
 type Resources = BTreeMap<String, (i64, u64)>;
 
-/// A lease that its holder relies on without naming it again.
+/// A lease that its holder never releases or refers to again, but relies on until the reported
+/// expiry.
 #[derive(Clone, Debug)]
 pub(super) struct Left {
     pub(super) sidecar: usize,
     pub(super) keys: Vec<String>,
-    /// The latest promised expiry.
+    /// The latest reported expiry, in microseconds since the start of the round.
     pub(super) until: u64,
 }
 
-/// Cheap to clone.
+/// A handle to the shared state of one round. It is cheap to clone.
 #[derive(Clone)]
 pub(super) struct Stage(Arc<Shared>);
 
@@ -40,7 +42,7 @@ struct Shared {
     history: Mutex<Vec<Entry>>,
     resources: Mutex<Resources>,
     left: Mutex<Vec<Left>>,
-    /// Whether the resources compare tokens.
+    /// Whether the resources reject writes with stale tokens.
     are_fenced: bool,
 }
 
@@ -58,15 +60,18 @@ impl Stage {
         }))
     }
 
-    /// Records when the machine is too busy to keep the deadlines of leases.
+    /// Records a fault whenever a timer fires so late that the machine may be too busy for sidecars
+    /// to meet their deadlines. Runs until `stop` is set.
     pub(super) async fn watch_machine(self, mut stop: watch::Receiver<bool>) {
         const BEAT: Duration = Duration::from_millis(50);
         const LATE: u64 = 100_000;
+
         loop {
             let began = self.now();
             if timeout(BEAT, stop.wait_for(|stop| *stop)).await.is_ok() {
                 return;
             }
+
             if self.now() > began + micros(BEAT) + LATE {
                 let what = What::Fault {
                     name: BUSY.to_owned(),
@@ -79,19 +84,20 @@ impl Stage {
         }
     }
 
-    /// Microseconds since the start.
+    /// Returns the microseconds since the start of the round.
     pub(super) fn now(&self) -> u64 {
         micros(self.0.clock.now().saturating_since(self.0.start))
     }
 
-    /// A number for the next request.
+    /// Allocates the number that identifies an acquire, and its lease, in the history.
     pub(super) fn lease(&self) -> u32 {
         self.0.leases.fetch_add(1, Ordering::Relaxed)
     }
 
+    /// Appends an event to the history.
     pub(super) fn note(&self, sidecar: usize, lease: u32, what: What) {
         let mut history = self.0.history.lock();
-        // The time is read under the lock, so that the entries are sorted.
+        // Read the time while holding the mutex, so that the entries are in chronological order.
         history.push(Entry {
             at: self.now(),
             sidecar,
@@ -104,17 +110,19 @@ impl Stage {
         self.0.history.lock().clone()
     }
 
-    /// The validity in an answer to a request that was sent at `before`.
+    /// Extracts the expiry from the response to a request that was sent at `sent_at`.
     pub(super) fn validity(&self, before: u64, answer: &Value) -> Option<Told> {
         let millis = |name: &str| answer[name].as_u64();
         let believed = millis("expiresInMs")? + millis("waitedMs").unwrap_or(0);
+
         Some(Told {
             until: before + believed * 1000,
             valid: self.valid(answer)?,
         })
     }
 
-    /// The validity in an event. Only its time of day counts, because the event may have been delayed.
+    /// Extracts the expiry from a stream event. Only `validUntil` is used, because the event may
+    /// have been delayed.
     pub(super) fn validity_of_event(&self, event: &Value) -> Option<Told> {
         let valid = self.valid(event)?;
         Some(Told {
@@ -123,9 +131,11 @@ impl Stage {
         })
     }
 
+    /// Converts the `validUntil` of a response or event from wall time to the round's clock.
     fn valid(&self, answer: &Value) -> Option<u64> {
         let valid: jiff::Timestamp = answer["validUntil"].as_str()?.parse().ok()?;
-        // Reads both clocks together, and repeats if the thread was interrupted in between.
+
+        // Read both clocks within a millisecond. Retry if the thread was descheduled in between.
         loop {
             let now = self.now();
             let wall = self.0.clock.wall().unix_millis();
@@ -135,8 +145,8 @@ impl Stage {
         }
     }
 
-    /// Reads the value of a key. The resource stores the token, so that a late write cannot be accepted between a newer
-    /// holder's read and write.
+    /// Reads a key's counter. The resource remembers the token, so that it rejects a late write
+    /// that arrives between a newer holder's read and write.
     pub(super) fn read(&self, key: &str, token: u64) -> i64 {
         let mut resources = self.0.resources.lock();
         let (value, seen) = resources.entry(key.to_owned()).or_default();
@@ -146,14 +156,18 @@ impl Stage {
         *value
     }
 
-    /// Writes the next value. Comparison and write are atomic, as in a statement of a database.
+    /// Sets a key's counter to `read + 1` unless the token is stale, and records the write. The
+    /// check and the write are atomic, like a conditional `UPDATE` in a database.
     pub(super) fn write(&self, sidecar: usize, lease: u32, key: &str, token: u64, read: i64) {
         let mut resources = self.0.resources.lock();
         let (value, seen) = resources.entry(key.to_owned()).or_default();
+
         let is_applied = !self.0.are_fenced || token >= *seen;
         if is_applied {
-            (*value, *seen) = (read + 1, token.max(*seen));
+            *value = read + 1;
+            *seen = token.max(*seen);
         }
+
         let what = What::Write {
             key: key.to_owned(),
             token,
@@ -164,7 +178,7 @@ impl Stage {
         self.note(sidecar, lease, what);
     }
 
-    /// Records a lease whose holder relies on its promised validity and does not name it again.
+    /// Records that a worker has leaked a lease, and relies on it until `expiry`.
     pub(super) fn leave(&self, sidecar: usize, lease: u32, keys: Vec<String>, until: u64) {
         self.note(sidecar, lease, What::Leave);
         self.0.left.lock().push(Left {
@@ -174,13 +188,13 @@ impl Stage {
         });
     }
 
-    /// One of these leases, the newest first.
+    /// Returns the most recently leaked lease that matches `predicate`.
     pub(super) fn find_left(&self, is_wanted: impl Fn(&Left) -> bool) -> Option<Left> {
         let left = self.0.left.lock();
         left.iter().rev().find(|left| is_wanted(left)).cloned()
     }
 
-    /// The keys that were used.
+    /// Returns every key whose resource has been accessed.
     pub(super) fn keys(&self) -> Vec<String> {
         self.0.resources.lock().keys().cloned().collect()
     }

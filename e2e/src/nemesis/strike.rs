@@ -1,4 +1,4 @@
-//! Executes the faults of a plan, one after another.
+//! Injects the faults of a plan, one after another.
 
 use std::{thread, time::Duration};
 
@@ -18,31 +18,34 @@ use crate::{
     server::{
         etcd::EtcdServer,
         packets::{Packets, Way},
-        proxy::Fault as Trouble,
+        proxy::Fault as ProxyFault,
         redis::RedisServer,
         zookeeper::ZookeeperServer,
     },
 };
 
-/// The pause between two faults, in which connections are re-established and work continues.
+/// The pause between two faults, during which sidecars reconnect and workers make progress.
 const PAUSE: Duration = Duration::from_millis(300);
 
 impl Bed {
-    /// Executes the plan.
+    /// Injects each fault of the plan in order, and records it in the history.
     pub(super) async fn strike(&mut self, plan: &Plan, stage: &Stage) {
         for (place, &fault) in plan.faults.iter().enumerate() {
-            // Waits until a worker relies on a lease that the fault may affect.
+            // Prefer the sidecar of a leaked lease: its holder relies on the reported expiry
+            // throughout the fault.
             let left = self.until_left(stage, |_| true).await;
             let sidecar = left.map_or(place % SIDECARS, |left| left.sidecar);
+
             let began = stage.now();
             if fault == Fault::ForgetKey {
                 self.forget_keys(stage).await;
             } else if fault == Fault::ResetCaller {
-                // The fault before it may still refuse the acquire.
+                // The acquire may still fail because of the previous fault.
                 drop(self.reset_caller(stage, sidecar).await);
             } else if !self.replace_servers(fault, sidecar).await {
                 self.one(fault, sidecar).await;
             }
+
             let only = fault.is_local().then_some(sidecar);
             let what = What::Fault {
                 name: format!("{fault:?}"),
@@ -51,12 +54,13 @@ impl Bed {
                 is_harmless: fault.is_harmless(),
             };
             stage.note(sidecar, u32::MAX, what);
+
             sleep(PAUSE).await;
             self.revive(stage).await;
         }
     }
 
-    /// Restarts a sidecar that ended unexpectedly, and records that as a violation.
+    /// Restarts any sidecar that has exited unexpectedly, and records the exit as a violation.
     async fn revive(&mut self, stage: &Stage) {
         for (sidecar, pod) in self.pods.iter_mut().enumerate() {
             if pod.sidecar.has_ended() {
@@ -68,9 +72,11 @@ impl Bed {
         }
     }
 
+    /// Injects a fault that needs no special handling, and returns when it is over.
     async fn one(&mut self, fault: Fault, sidecar: usize) {
         let beyond_ttl = self.backend.ttl().mul_f32(1.25);
         let pod = &mut self.pods[sidecar];
+
         match fault {
             Fault::StopSidecar => {
                 pod.sidecar.signal(Signal::STOP);
@@ -81,12 +87,12 @@ impl Bed {
             Fault::KillSidecar => pod.restart(Signal::KILL).await,
             Fault::ResetLinks => pod.cut_links(),
             Fault::StallLinks => {
-                pod.set_links(Trouble::Stall);
+                pod.set_links(ProxyFault::Stall);
                 sleep(beyond_ttl).await;
             }
-            Fault::HoldLinks => pod.hold_up(Trouble::HoldAll, beyond_ttl).await,
-            Fault::HoldRequests => pod.hold_up(Trouble::HoldRequests, beyond_ttl).await,
-            Fault::HoldAnswers => pod.hold_up(Trouble::HoldAnswers, beyond_ttl).await,
+            Fault::HoldLinks => pod.hold_up(ProxyFault::HoldAll, beyond_ttl).await,
+            Fault::HoldRequests => pod.hold_up(ProxyFault::HoldRequests, beyond_ttl).await,
+            Fault::HoldAnswers => pod.hold_up(ProxyFault::HoldAnswers, beyond_ttl).await,
             Fault::LoseLinks => pod.lose(self.packets, Way::Both, beyond_ttl).await,
             Fault::LoseRequests => pod.lose(self.packets, Way::Requests, beyond_ttl).await,
             Fault::LoseAnswers => pod.lose(self.packets, Way::Answers, beyond_ttl).await,
@@ -106,50 +112,40 @@ impl Bed {
                 block_in_place(|| self.servers.administer(fault, self.backend));
             }
             Fault::DelayReplica => self.delay_replica(sidecar, beyond_ttl).await,
-            // See `strike`.
+            // `inject_faults` handles these, directly or through `try_inject_failover`.
             Fault::ForgetKey | Fault::ResetCaller | Fault::MoveSlots | Fault::LoseWrites => {}
             Fault::EditTimes => {
-                let ttl = Some(self.backend.max_ttl());
-                self.edit(
-                    Edit {
-                        ttl,
-                        ..Edit::default()
-                    },
-                    Duration::ZERO,
-                )
-                .await;
+                let longer_ttl = Edit {
+                    ttl: Some(self.backend.max_ttl()),
+                    ..Edit::default()
+                };
+                self.edit(longer_ttl, Duration::ZERO).await;
                 sleep(self.backend.ttl()).await;
                 self.edit(Edit::default(), Duration::ZERO).await;
             }
             Fault::RemovePolicy => {
-                let is_removed = true;
-                self.edit(
-                    Edit {
-                        is_removed,
-                        ..Edit::default()
-                    },
-                    Duration::ZERO,
-                )
-                .await;
+                let removal = Edit {
+                    is_removed: true,
+                    ..Edit::default()
+                };
+                self.edit(removal, Duration::ZERO).await;
                 sleep(Duration::from_millis(500)).await;
                 self.edit(Edit::default(), Duration::ZERO).await;
             }
             Fault::MovePolicy => {
-                let prefix = Some("moved");
-                // Sidecars receive the change one after another.
-                self.edit(
-                    Edit {
-                        prefix,
-                        ..Edit::default()
-                    },
-                    self.backend.ttl() / 3,
-                )
-                .await;
+                let new_prefix = Edit {
+                    prefix: Some("moved"),
+                    ..Edit::default()
+                };
+                // The sidecars receive the change one after another.
+                self.edit(new_prefix, self.backend.ttl() / 3).await;
                 self.edit(Edit::default(), self.backend.ttl() / 2).await;
             }
         }
     }
 
+    /// Applies `edit` to the policies of each sidecar in turn, and sleeps for `interval` after
+    /// each.
     pub(super) async fn edit(&self, edit: Edit, between: Duration) {
         for pod in &self.pods {
             pod.edit(self.backend, edit);
@@ -157,7 +153,8 @@ impl Bed {
         }
     }
 
-    /// Waits for a lease that was left and that its holder relies on for some time.
+    /// Waits up to one ttl for a leaked lease that matches `predicate` and stays valid for at least
+    /// half a ttl.
     async fn until_left(&self, stage: &Stage, is_wanted: impl Fn(&Left) -> bool) -> Option<Left> {
         let found = async {
             loop {
@@ -169,10 +166,12 @@ impl Bed {
                 sleep(Duration::from_millis(10)).await;
             }
         };
+
         timeout(self.backend.ttl(), found).await.ok()
     }
 
-    /// Deletes one key of a lease with several keys, twice. The holder must keep the others.
+    /// Picks a leaked multi-key lease and deletes its first key from the Redis servers, twice. The
+    /// lease's other keys must stay locked.
     async fn forget_keys(&self, stage: &Stage) {
         let mut forgotten = Vec::new();
         for _ in 0..2 {
@@ -182,9 +181,11 @@ impl Bed {
             let Some(left) = self.until_left(stage, is_whole).await else {
                 return;
             };
+
             let key = left.keys[0].clone();
             let what = What::Forgotten { key: key.clone() };
             stage.note(SIDECARS, u32::MAX, what);
+
             block_in_place(|| {
                 for node in self.servers.primaries() {
                     let found: Vec<String> = node.run(&["KEYS", &format!("*|{key}}}*")]);
@@ -199,22 +200,24 @@ impl Bed {
 }
 
 impl Pod {
-    async fn hold_up(&self, trouble: Trouble, time: Duration) {
+    /// Applies a fault to all of the pod's proxies for `duration`.
+    async fn hold_up(&self, trouble: ProxyFault, time: Duration) {
         self.set_links(trouble);
         sleep(time).await;
-        self.set_links(Trouble::None);
+        self.set_links(ProxyFault::None);
     }
 
-    /// Drops packets, or delays data if packets cannot be dropped.
+    /// Drops packets for `duration`, or delays data if packets cannot be dropped.
     async fn lose(&self, packets: Option<Packets>, way: Way, time: Duration) {
         let Some(packets) = packets else {
             let trouble = match way {
-                Way::Requests => Trouble::HoldRequests,
-                Way::Answers => Trouble::HoldAnswers,
-                Way::Both => Trouble::HoldAll,
+                Way::Requests => ProxyFault::HoldRequests,
+                Way::Answers => ProxyFault::HoldAnswers,
+                Way::Both => ProxyFault::HoldAll,
             };
             return self.hold_up(trouble, time).await;
         };
+
         let loss = block_in_place(|| packets.lose(self.ports(), way));
         sleep(time).await;
         block_in_place(|| drop(loss));
@@ -222,13 +225,15 @@ impl Pod {
 }
 
 impl Servers {
-    /// Executes a fault of one member of a cluster.
+    /// Injects a fault that targets a single server process: isolation, a crash, or the revocation
+    /// of etcd's leases.
     async fn one(&self, fault: Fault, time: Duration) {
         if fault == Fault::IsolateServer {
             self.isolate_first(true);
             sleep(time).await;
             return self.isolate_first(false);
         }
+
         let Self::Etcd(cluster) = self else {
             return block_in_place(|| self.crash());
         };
@@ -267,7 +272,7 @@ impl Servers {
         }
     }
 
-    /// Kills the server and restarts it with its data.
+    /// Kills all servers and restarts them with their data.
     fn restart(&self) {
         match self {
             Self::Redis(nodes) => {
@@ -285,9 +290,10 @@ impl Servers {
         }
     }
 
-    /// Kills servers and restarts them without their data.
+    /// Kills the Redis servers whose index is in `range`, and restarts them without their data.
     fn empty(&self, range: std::ops::RangeInclusive<usize>) {
         let Self::Redis(nodes) = self else { return };
+
         for (_, node) in nodes
             .iter()
             .enumerate()
@@ -299,7 +305,7 @@ impl Servers {
         }
     }
 
-    /// Cuts the first member of a cluster off from the others, or ends that.
+    /// Isolates the first member of a cluster from the others, or reconnects it.
     fn isolate_first(&self, is_isolated: bool) {
         match self {
             Self::Etcd(cluster) => cluster.isolate_first(is_isolated),
@@ -308,7 +314,7 @@ impl Servers {
         }
     }
 
-    /// Kills one process of a server that has several.
+    /// Kills one process of the Postgres server, or the leader of the ZooKeeper ensemble.
     fn crash(&self) {
         match self {
             Self::Postgres(server, _) => server.crash_one_process(),
@@ -317,11 +323,13 @@ impl Servers {
         }
     }
 
-    /// Executes a fault that an administrator of Postgres causes.
+    /// Injects a fault that a Postgres administrator could cause: a locked row, read-only mode, or
+    /// the restore of an old dump.
     fn administer(&self, fault: Fault, backend: Backend) {
         let Self::Postgres(server, _) = self else {
             return;
         };
+
         match fault {
             Fault::LockRow => server.lock_free_row(backend.ttl().mul_f32(1.25)),
             Fault::RefuseWrites => {
@@ -331,13 +339,15 @@ impl Servers {
             }
             _ => {
                 server.restore_dump(backend.ttl());
-                // All leases that the dump lacks end before the pause does.
+                // Wait until all leases that are missing from the dump have expired, and only then
+                // end the recovery pause.
                 thread::sleep(backend.max_ttl() + PAUSE);
                 server.end_pause();
             }
         }
     }
 
+    /// Closes all client connections from the server's side.
     fn end_sessions(&self) {
         match self {
             Self::Postgres(server, _) => server.end_sessions(),

@@ -1,4 +1,4 @@
-//! One use of a lock by a worker.
+//! Generates lock operations: which keys a worker acquires, and how it holds and releases them.
 
 use std::time::Duration;
 
@@ -7,11 +7,11 @@ use serde_json::{Value, json};
 
 use super::plan::Backend;
 
-/// The policy whose leases live until `maxHold`.
+/// The name of the policy without an idle timeout. Its leases can last until `maxHold`.
 pub(super) const PLAIN: &str = "plain";
-/// The policy whose leases end when no call has named them for a second.
+/// The name of the policy whose leases expire when no request has referred to them for a second.
 pub(super) const IDLE: &str = "idle";
-/// The maximum lifetime of every lease.
+/// The `maxHold` of both policies, which limits the lifetime of every lease.
 pub(super) const MAX_HOLD: Duration = Duration::from_secs(8);
 
 /// The kind of application that a worker simulates.
@@ -19,46 +19,48 @@ pub(super) const MAX_HOLD: Duration = Duration::from_secs(8);
 pub(super) enum Role {
     /// Contends for keys, in all supported ways.
     Rival,
-    /// Uses a key of its own, with long leases.
+    /// Holds long leases on a key that no other worker uses.
     Keeper,
-    /// Tries a key repeatedly, without waiting.
+    /// Repeatedly sends try-locks for a key that only pollers use.
     Poller,
 }
 
 /// How a lock is acquired.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Way {
-    /// With one request.
+    /// With a single request.
     Plain,
     /// With an event stream that the lock is bound to.
     Stream,
-    /// With a request that is repeated with the same `Idempotency-Key`, as if the first answer was lost.
+    /// With a request that is retried with the same `Idempotency-Key`, as if the first response had
+    /// been lost.
     Repeated,
 }
 
-/// How a held lease is checked.
+/// How a worker checks on a lease while it holds it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Visit {
-    /// With `GET`, repeatedly.
+    /// Sends a `GET` for the lease.
     Look,
-    /// With a renewal for the policy's ttl, which may be shorter than the lease's own.
+    /// Renews the lease for the policy's ttl, which may be shorter than the lease's own ttl.
     Renew,
-    /// With its events for a short time, and a `GET` while the stream is open.
+    /// Briefly subscribes to the lease's events, and sends a `GET` while the stream is open.
     Watch,
 }
 
-/// How the use of a lease ends.
+/// How a worker finishes with a lease.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Ending {
-    /// It is released.
+    /// The worker writes and then releases the lease.
     Release,
-    /// The worker stops using the lease without releasing it, relies on the promised validity, and writes late.
+    /// The worker never releases the lease or refers to it again. It relies on the reported expiry,
+    /// and writes after that has passed.
     Leave,
-    /// The worker sleeps beyond the promised validity, and then writes.
+    /// The worker sleeps past the reported expiry, and then writes and releases.
     Oversleep,
 }
 
-/// One use of a lock.
+/// The parameters of one use of a lock, from the acquire to the release.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct Turn {
     pub(super) policy: &'static str,
@@ -66,16 +68,19 @@ pub(super) struct Turn {
     pub(super) is_shared: bool,
     pub(super) way: Way,
     pub(super) visit: Option<Visit>,
+    /// How long the worker holds the lease.
     pub(super) hold: Duration,
     pub(super) ending: Ending,
+    /// How long the acquire may wait.
     pub(super) wait: Duration,
     ttl: Option<Duration>,
     max_hold: Option<Duration>,
+    /// Whether the worker renews the lease instead of the sidecar.
     pub(super) is_manual: bool,
 }
 
 impl Turn {
-    /// Chooses the next use for a worker with this role.
+    /// Generates the next operation for a worker with the given role.
     pub(super) fn draw(dice: &mut StdRng, backend: Backend, role: Role, worker: u32) -> Self {
         let simple = Self {
             policy: PLAIN,
@@ -90,6 +95,7 @@ impl Turn {
             max_hold: None,
             is_manual: false,
         };
+
         match role {
             Role::Rival => Self::rival(dice, backend),
             Role::Poller => simple,
@@ -106,8 +112,10 @@ impl Turn {
         }
     }
 
+    /// Generates a random operation on one or two of the contended keys.
     fn rival(dice: &mut StdRng, backend: Backend) -> Self {
         const KEYS: [&str; 8] = ["a", "b", "c", "d/1", "d/2", "e", "f", "g"];
+
         let policy = if dice.random_bool(0.2) { IDLE } else { PLAIN };
         let pool = if policy == IDLE {
             &KEYS[..2]
@@ -120,6 +128,7 @@ impl Turn {
             .map(|key| format!("{policy}/{key}"))
             .collect();
         keys.sort();
+
         let is_manual = policy == PLAIN && dice.random_bool(0.5);
         let way = match dice.random_range(0..4) {
             0 if count == 1 => Way::Stream,
@@ -134,11 +143,13 @@ impl Turn {
         };
         let ending = match dice.random_range(0..10) {
             0..2 => Ending::Leave,
-            // One of several keys may be lost unnoticed.
+            // A multi-key lease is leaked more often, so that `Fault::DeleteKey` finds one whose
+            // holder will not notice the loss of a key.
             2..5 if count > 1 => Ending::Leave,
             2..5 if is_manual => Ending::Oversleep,
             _ => Ending::Release,
         };
+
         Self {
             policy,
             keys,
@@ -149,13 +160,13 @@ impl Turn {
             ending,
             wait: Duration::from_millis(dice.random_range(500..6000)),
             ttl: dice.random_bool(0.5).then(|| backend.max_ttl()),
-            // Limits the blocking of a key that is never released.
+            // Limits how long a leaked lease blocks its key, since the sidecar keeps renewing it.
             max_hold: (ending == Ending::Leave && !is_manual).then(|| backend.max_ttl()),
             is_manual,
         }
     }
 
-    /// The path of the request.
+    /// Returns the path of the acquire request.
     pub(super) fn path(&self) -> String {
         match &self.keys[..] {
             [key] => format!("/v1/locks/{}/{key}", self.policy),
@@ -163,9 +174,10 @@ impl Turn {
         }
     }
 
-    /// The request's body.
+    /// Returns the JSON body of the acquire request.
     pub(super) fn body(&self) -> String {
         let text = |time: Duration| format!("{}ms", time.as_millis());
+
         let mut body = json!({ "wait": text(self.wait) });
         if self.keys.len() > 1 {
             body["keys"] = json!(self.keys);
@@ -182,6 +194,7 @@ impl Turn {
         if let Some(max_hold) = self.max_hold {
             body["maxHold"] = text(max_hold).into();
         }
+
         body.to_string()
     }
 }

@@ -1,4 +1,5 @@
-//! A simulated application: it acquires locks, works under them, and records its observations.
+//! A simulated application that acquires locks, writes to the protected resources, and records what
+//! it observes.
 
 use std::{net::SocketAddr, time::Duration};
 
@@ -20,16 +21,19 @@ use crate::{
     http::{Connection, Error, Stream},
 };
 
-/// How long an answer may take beyond the requested wait, because sidecars are paused for more than a ttl.
+/// How long a response may take in addition to the requested wait. It is long because sidecars are
+/// paused for more than a ttl.
 const PATIENCE: Duration = Duration::from_secs(6);
-/// The pause between two checks of a lease.
+/// The interval between two checks of a held lease, and the timeout of each check.
 const VISITS: Duration = Duration::from_millis(250);
-/// After this time beyond the lease, a write is certainly late, because other workers have the key.
+/// How long after a lease's expiry a late write is sent, in microseconds. By then other workers
+/// have acquired the key.
 const LATE: u64 = 1_000_000;
-/// The pause between two tries of a poller, in milliseconds. It varies, so that pollers do not stay synchronized.
+/// The pause between a poller's try-locks, in milliseconds. It is random, so that the pollers do
+/// not stay synchronized.
 const POLLS: std::ops::Range<u64> = 150..350;
 
-/// An application at a sidecar.
+/// A simulated application that uses one sidecar.
 pub(super) struct Worker {
     pub(super) number: u32,
     pub(super) sidecar: usize,
@@ -40,29 +44,36 @@ pub(super) struct Worker {
     pub(super) dice: StdRng,
     pub(super) stage: Stage,
     pub(super) stop: watch::Receiver<bool>,
-    /// Leases that were left, with a late write still to come.
+    /// Leaked leases whose late write is still pending.
     pub(super) late: Vec<Held>,
 }
 
-/// A grant, as its holder sees it.
+/// A granted lease, as its holder sees it.
 pub(super) struct Held {
+    /// The number that identifies the lease in the history.
     lease: u32,
+    /// The `leaseId` that identifies the lease in the API.
     id: String,
-    /// Each key with its token and the value that was read.
+    /// Each key with its token and the counter value that the worker read. Empty for a shared
+    /// lease, which writes nothing.
     keys: Vec<(String, u64, i64)>,
+    /// The latest reported expiry, in microseconds since the start of the round.
     until: u64,
     connection: Option<Connection>,
     stream: Option<Stream>,
 }
 
 impl Worker {
-    /// Uses locks until it is asked to stop.
+    /// Runs random lock operations until `stop` is set.
     pub(super) async fn work(mut self) {
         while !*self.stop.borrow() {
             let mut turn = Turn::draw(&mut self.dice, self.backend, self.role, self.number);
+            // Each round uses fresh keys.
             for key in &mut turn.keys {
                 *key = format!("{}/{key}", self.round);
             }
+
+            // Send the late writes that are due.
             let now = self.stage.now();
             for late in self
                 .late
@@ -71,6 +82,7 @@ impl Worker {
             {
                 self.write(&late);
             }
+
             if self.turn(&turn).await.is_none() {
                 self.pause(Duration::from_millis(50)).await;
             }
@@ -79,10 +91,11 @@ impl Worker {
                 self.pause(Duration::from_millis(pause)).await;
             }
         }
+
         self.late.iter().for_each(|late| self.write(late));
     }
 
-    /// Sleeps. Returns false if the worker should stop.
+    /// Sleeps for `duration`. Returns `false` early if the worker should stop.
     async fn pause(&mut self, time: Duration) -> bool {
         timeout(time, self.stop.wait_for(|stop| *stop))
             .await
@@ -93,6 +106,7 @@ impl Worker {
         self.stage.note(self.sidecar, lease, what);
     }
 
+    /// Runs one operation from its acquire to its end. Returns `None` if no lease was granted.
     async fn turn(&mut self, turn: &Turn) -> Option<()> {
         let lease = self.stage.lease();
         let ask = What::Ask {
@@ -102,15 +116,19 @@ impl Worker {
             is_renewed: !turn.is_manual,
         };
         self.note(lease, ask);
+
         let mut stop = self.stop.clone();
         let answer = tokio::select! {
-            answer = timeout(turn.wait + PATIENCE, self.acquire(turn, lease)) => answer.ok().and_then(Result::ok),
+            answer = timeout(turn.wait + PATIENCE, self.acquire(turn, lease)) => {
+                answer.ok().and_then(Result::ok)
+            }
             _ = stop.wait_for(|stop| *stop) => None,
         };
         let Some(answer) = answer else {
             self.note(lease, What::Unknown);
             return None;
         };
+
         let mut held = answer?;
         match held.stream.take() {
             Some(stream) => self.hold_by_stream(turn, held, stream).await,
@@ -119,23 +137,27 @@ impl Worker {
         Some(())
     }
 
-    /// A grant; none if it was refused; an error if the outcome is unknown.
+    /// Sends the acquire. Returns `None` if it was refused, and an error if its outcome is unknown.
     async fn acquire(&mut self, turn: &Turn, lease: u32) -> Result<Option<Held>, Error> {
-        let (path, body) = (turn.path(), turn.body());
+        let path = turn.path();
+        let body = turn.body();
         let mut connection = Connection::open(self.address).await?;
         let mut before = self.stage.now();
         if turn.way == Way::Stream {
             return self.acquire_stream(turn, lease, connection).await;
         }
+
         let (status, answer) = if turn.way == Way::Repeated {
             let key = format!("{}-{lease}", self.number);
             let first = connection.send_once(Method::POST, &path, body.clone(), &key);
-            // Half of these requests lose their answer, and the others are repeated while the first one waits.
+            // Half of the first requests are cancelled after 50 ms, possibly while they still wait.
+            // The others run to completion, and their response is discarded.
             let first = timeout(
                 Duration::from_millis(u64::from(lease % 2) * 9000 + 50),
                 first,
             );
             drop(first.await);
+
             let mut again = Connection::open(self.address).await?;
             before = self.stage.now();
             let answer = again.send_once(Method::POST, &path, body, &key).await?;
@@ -144,15 +166,18 @@ impl Worker {
         } else {
             connection.send(Method::POST, &path, body).await?
         };
+
         let answer: Value = serde_json::from_slice(&answer)?;
         if status != StatusCode::OK {
             self.refused(lease, status, &answer);
             return Ok(None);
         }
+
         self.granted(turn, lease, before, &answer, Some(connection))
             .map(Some)
     }
 
+    /// Acquires a lock on an event stream, and reads events until it is granted or refused.
     async fn acquire_stream(
         &mut self,
         turn: &Turn,
@@ -168,6 +193,7 @@ impl Worker {
             }
             Err(error) => return Err(error),
         };
+
         while let Some((event, data)) = stream.next().await? {
             let data: Value = serde_json::from_str(&data)?;
             match event.as_str() {
@@ -183,6 +209,7 @@ impl Worker {
                 _ => {}
             }
         }
+
         Err("the stream ended".into())
     }
 
@@ -192,6 +219,7 @@ impl Worker {
         self.note(lease, What::Refused { status, code });
     }
 
+    /// Records a grant, and reads the resource of each key that the worker will write to.
     fn granted(
         &self,
         turn: &Turn,
@@ -203,8 +231,13 @@ impl Worker {
         let told = self
             .stage
             .validity(before, grant)
-            .ok_or("a grant says when it ends")?;
-        let token = |grant: &Value| grant["fencingToken"].as_u64().ok_or("a grant has a token");
+            .ok_or("the grant has no expiry")?;
+
+        let token = |grant: &Value| {
+            grant["fencingToken"]
+                .as_u64()
+                .ok_or("the grant has no token")
+        };
         let mut tokens = Vec::new();
         match grant["grants"].as_array() {
             Some(grants) => {
@@ -216,13 +249,15 @@ impl Worker {
         }
         let id = grant["leaseId"]
             .as_str()
-            .ok_or("a grant has an id")?
+            .ok_or("the grant has no id")?
             .to_owned();
+
         let what = What::Granted {
             tokens: tokens.clone(),
             told,
         };
         self.note(lease, what);
+
         let keys = if turn.is_shared { Vec::new() } else { tokens };
         let keys = keys.into_iter().map(|(key, token)| {
             let read = self.stage.read(&key, token);
@@ -238,6 +273,7 @@ impl Worker {
         })
     }
 
+    /// Writes to the resource of each key, whether or not the lease is still valid.
     fn write(&self, held: &Held) {
         for (key, token, read) in &held.keys {
             self.stage
@@ -245,7 +281,8 @@ impl Worker {
         }
     }
 
-    /// Holds a lease whose state the worker learns only from requests.
+    /// Holds a lease that is not bound to a stream, and then releases or leaks it. The worker
+    /// learns of changes to the lease only by checking it.
     async fn hold(&mut self, turn: &Turn, mut held: Held) {
         let end = self.stage.now() + super::stage::micros(turn.hold);
         let mut is_held = true;
@@ -255,19 +292,21 @@ impl Worker {
                     .await
                     .unwrap_or(true);
             }
+
             let left = Duration::from_micros(end.saturating_sub(self.stage.now()));
             if !self.pause(left.min(VISITS)).await || left.is_zero() {
                 break;
             }
         }
+
         if is_held && turn.ending == Ending::Oversleep {
             let left = Duration::from_micros(held.until.saturating_sub(self.stage.now()));
             self.pause(left + Duration::from_micros(LATE)).await;
         }
+
         if turn.ending == Ending::Leave {
-            let (lease, until) = (held.lease, held.until);
             self.stage
-                .leave(self.sidecar, lease, turn.keys.clone(), until);
+                .leave(self.sidecar, held.lease, turn.keys.clone(), held.until);
             held.connection = None;
             self.late.push(held);
         } else {
@@ -276,7 +315,7 @@ impl Worker {
         }
     }
 
-    /// Checks a lease. Returns false if it is lost.
+    /// Checks a lease once, and records the result. Returns `false` if the lease is lost.
     async fn visit(&self, visit: Visit, held: &mut Held) -> bool {
         let path = format!("/v1/leases/{}", held.id);
         let before = self.stage.now();
@@ -298,6 +337,7 @@ impl Worker {
                 self.ask(Method::GET, &path, "").await
             }
         };
+
         match answer {
             Ok((StatusCode::OK, view)) => {
                 if let Some(told) = self.stage.validity(before, &view) {
@@ -310,12 +350,13 @@ impl Worker {
                 self.lost(held.lease, &problem);
                 false
             }
-            // The sidecar was restarted and does not know the lease, or there was no answer. The promised validity
-            // remains.
+            // There was no response, or the sidecar has restarted and does not know the lease. In
+            // both cases the reported expiry still holds.
             _ => true,
         }
     }
 
+    /// Sends a request on a new connection, and parses the response as JSON.
     async fn ask(
         &self,
         method: Method,
@@ -337,6 +378,7 @@ impl Worker {
         let Some(connection) = &mut held.connection else {
             return;
         };
+
         self.note(held.lease, What::Release);
         let path = format!("/v1/leases/{}", held.id);
         let answer = connection.send(Method::DELETE, &path, Bytes::new());
@@ -352,7 +394,7 @@ impl Worker {
         }
     }
 
-    /// Holds a lease whose sidecar reports changes on a stream.
+    /// Holds a lease that is bound to a stream, and records the events that the sidecar sends.
     async fn hold_by_stream(&mut self, turn: &Turn, held: Held, mut stream: Stream) {
         let end = self.stage.now() + super::stage::micros(turn.hold);
         loop {
@@ -363,10 +405,12 @@ impl Worker {
                 () = sleep(left) => break,
                 _ = stop.wait_for(|stop| *stop) => break,
             };
+
             let Ok(Some((event, data))) = event else {
                 self.note(held.lease, What::Ended);
                 break;
             };
+
             let data: Value = serde_json::from_str(&data).unwrap_or_default();
             if event == "lost" {
                 self.lost(held.lease, &data);
@@ -376,6 +420,7 @@ impl Worker {
                 self.note(held.lease, What::Told(told));
             }
         }
+
         self.write(&held);
         // Closing the stream releases the lock.
         self.note(held.lease, What::Release);

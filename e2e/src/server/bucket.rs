@@ -1,4 +1,4 @@
-//! Servers of the S3 protocol, each with one bucket.
+//! S3-compatible servers, each with one bucket.
 
 use std::{ffi::OsString, process::Command, sync::Arc, time::Duration};
 
@@ -15,17 +15,22 @@ use super::{
     replication::until,
 };
 
-/// The bucket, and a folder in it.
+/// The URL of the bucket, including a key prefix.
 pub const URL: &str = "s3://locks/pawl";
-/// The region of the servers.
+
+/// The region that the servers are configured with.
 pub const REGION: &str = "eu-west-1";
-/// The variables with the credentials of a user who may do everything.
+
+const ACCESS_KEY_ID: &str = "pawl";
+const SECRET_ACCESS_KEY: &str = "secret-of-the-test";
+
+/// Environment variables with the credentials of a user who has full access.
 pub const IDENTITY: [(&str, &str); 2] = [
-    ("AWS_ACCESS_KEY_ID", "pawl"),
-    ("AWS_SECRET_ACCESS_KEY", "secret-of-the-test"),
+    ("AWS_ACCESS_KEY_ID", ACCESS_KEY_ID),
+    ("AWS_SECRET_ACCESS_KEY", SECRET_ACCESS_KEY),
 ];
 
-/// A running server. Dropping it ends the process.
+/// A running S3-compatible server. It is killed on drop.
 pub struct BucketServer {
     process: Mutex<Option<Process>>,
     name: &'static str,
@@ -36,22 +41,28 @@ pub struct BucketServer {
 }
 
 impl BucketServer {
-    /// Starts MinIO, with TLS if it gets a certificate. It checks the conditions of writes on objects that exist.
+    /// Starts MinIO, with TLS if `identity` is given. MinIO enforces the preconditions of writes to
+    /// existing objects.
     pub fn minio(identity: Option<&Identity>) -> Self {
-        let (folder, port) = (folder(), free_port());
+        let folder = folder();
+        let port = free_port();
         if let Some(identity) = identity {
             identity.write(folder.path(), "public");
             identity.write(folder.path(), "private");
         }
+
         let path = folder.path().display();
         let arguments = format!("server {path}/data --certs-dir {path} --address 127.0.0.1:{port}");
         let scheme = identity.map_or("http", |_| "https");
         Self::start("minio", &arguments, scheme, port, folder)
     }
 
-    /// Starts SeaweedFS, which also checks the conditions of deletions, and of writes on deleted objects.
+    /// Starts SeaweedFS. Unlike MinIO, it also enforces the preconditions of deletes, and of writes
+    /// to deleted objects.
     pub fn seaweed() -> Self {
-        let (folder, port) = (folder(), free_port());
+        let folder = folder();
+        let port = free_port();
+
         let ports = [
             "master.port",
             "master.port.grpc",
@@ -69,6 +80,7 @@ impl BucketServer {
              -master.telemetry=false -s3 -s3.port={port} -s3.port.iceberg=0 {ports}",
             folder.path().display()
         );
+
         Self::start("weed", &arguments, "http", port, folder)
     }
 
@@ -88,17 +100,19 @@ impl BucketServer {
             port,
             folder,
         };
+
         server.crash_and_restart();
         server
     }
 
-    /// Kills it, starts it with its data, and waits until the bucket can be written.
+    /// Kills the server, restarts it with its data, and waits until the bucket accepts writes.
     pub fn crash_and_restart(&self) {
         let mut process = self.process.lock();
         process.take();
+
         let settings = [
-            ("MINIO_ROOT_USER", IDENTITY[0].1),
-            ("MINIO_ROOT_PASSWORD", IDENTITY[1].1),
+            ("MINIO_ROOT_USER", ACCESS_KEY_ID),
+            ("MINIO_ROOT_PASSWORD", SECRET_ACCESS_KEY),
             ("MINIO_SITE_REGION", REGION),
             ("MINIO_BROWSER", "off"),
             ("MINIO_UPDATE", "off"),
@@ -107,6 +121,7 @@ impl BucketServer {
         let environment: Vec<_> = environment
             .map(|(name, value)| (name, OsString::from(value)))
             .collect();
+
         let program = Program {
             name: self.name,
             install: "make needs-all",
@@ -119,17 +134,20 @@ impl BucketServer {
             None,
             &log,
         ));
-        until("the bucket can be written", || {
+
+        until("the bucket accepts writes", || {
             self.request("PUT", "", "");
-            // SeaweedFS accepts one write, and delays the next ones until all its volumes exist.
+            // SeaweedFS accepts the first write, but delays later ones until all its volumes exist.
             (0..3).all(|_| self.request("PUT", "/ready", "yes").is_some())
         });
     }
 
-    /// Sends a request for the bucket or an object in it. Returns the body of a success.
+    /// Sends a request for an object, or for the bucket if `path` is empty. Returns the response
+    /// body if the request succeeds.
     pub fn request(&self, method: &str, path: &str, body: &str) -> Option<String> {
         let file = self.folder.path().join("body");
-        std::fs::write(&file, body).expect("the folder can be written");
+        std::fs::write(&file, body).expect("the directory is writable");
+
         let output = Command::new("curl")
             .args([
                 "--silent",
@@ -141,7 +159,7 @@ impl BucketServer {
                 method,
             ])
             .args(["--aws-sigv4", &format!("aws:amz:{REGION}:s3")])
-            .args(["--user", &format!("{}:{}", IDENTITY[0].1, IDENTITY[1].1)])
+            .args(["--user", &format!("{ACCESS_KEY_ID}:{SECRET_ACCESS_KEY}")])
             .args([
                 "--header",
                 "x-amz-content-sha256: UNSIGNED-PAYLOAD",
@@ -155,13 +173,14 @@ impl BucketServer {
             ))
             .output()
             .expect("curl is installed");
+
         output
             .status
             .success()
             .then(|| String::from_utf8_lossy(&output.stdout).into_owned())
     }
 
-    /// The names of the objects that contain this text.
+    /// Lists the names of the objects that contain `substring`.
     pub fn objects(&self, part: &str) -> Vec<String> {
         let list = self
             .request("GET", "", "")
@@ -176,12 +195,12 @@ impl BucketServer {
             .collect()
     }
 
-    /// Its port on 127.0.0.1.
+    /// The port on 127.0.0.1 that clients connect to.
     pub const fn port(&self) -> u16 {
         self.port
     }
 
-    /// Sends a signal to its process.
+    /// Sends a signal to the server's process.
     pub fn signal(&self, signal: Signal) {
         if let Some(process) = &*self.process.lock() {
             process.signal(signal);
@@ -189,13 +208,14 @@ impl BucketServer {
     }
 }
 
-/// The configuration of a sidecar that reaches a server at this port.
+/// Builds the backend configuration for a server on this port.
 pub fn config(port: u16, scope: &Scope) -> BucketConfig {
     let login = Login {
-        username: IDENTITY[0].1.to_owned(),
-        password: Secret::new(IDENTITY[1].1.to_owned()),
+        username: ACCESS_KEY_ID.to_owned(),
+        password: Secret::new(SECRET_ACCESS_KEY.to_owned()),
     };
     let tls = Authority::new("Nobody").client(None);
+
     BucketConfig {
         url: URL.to_owned(),
         endpoint: Some(format!("http://127.0.0.1:{port}")),
@@ -210,11 +230,11 @@ pub fn config(port: u16, scope: &Scope) -> BucketConfig {
 }
 
 fn folder() -> TempDir {
-    // In memory, because each write is synchronized.
+    // Prefer a memory-backed directory, because the servers sync every write to disk.
     let memory = std::env::var_os("PAWL_TEST_MEMORY");
     TempDir::with_prefix_in(
         "pawl-bucket-",
         memory.map_or_else(std::env::temp_dir, Into::into),
     )
-    .expect("the folder can be created")
+    .expect("the directory can be created")
 }

@@ -16,65 +16,71 @@ use rustls::{
     pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject},
 };
 
-/// A certificate authority.
+/// A self-signed certificate authority (CA) that issues server and client certificates.
 pub struct Authority(CertifiedIssuer<'static, KeyPair>);
 
-/// A certificate and its key, in PEM.
+/// A certificate and its private key.
 #[derive(Clone)]
 pub struct Identity {
-    /// The certificate.
+    /// The certificate, PEM-encoded.
     pub certificate: String,
-    /// The key.
+    /// The private key, PEM-encoded.
     pub key: String,
 }
 
 /// When a certificate expires.
 enum Validity {
-    /// In decades.
+    /// Far in the future.
     Long,
-    /// In 2001.
+    /// In 2001, so the certificate has already expired.
     Expired,
-    /// After this time.
+    /// This long from now.
     For(Duration),
 }
 
 impl Authority {
-    /// A new authority.
+    /// Generates a CA with `name` as its common name.
     ///
     /// # Panics
     /// If the random source fails.
     pub fn new(name: &str) -> Self {
         let mut params =
-            CertificateParams::new(Vec::new()).expect("no name is a good list of names");
+            CertificateParams::new(Vec::new()).expect("an empty list of names is valid");
         params.distinguished_name.push(DnType::CommonName, name);
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
+
         let key = KeyPair::generate().expect("the key can be created");
-        Self(CertifiedIssuer::self_signed(params, key).expect("it can be signed"))
+        Self(CertifiedIssuer::self_signed(params, key).expect("the certificate can be signed"))
     }
 
-    /// A self-signed certificate that is its own authority, as `openssl req -x509` makes it.
+    /// Generates a self-signed certificate that is its own CA, as `openssl req -x509` does.
     ///
     /// # Panics
-    /// If a name is not one.
+    /// If a name is invalid.
     pub fn self_signed(names: &[&str]) -> Identity {
         let alternatives: Vec<String> = names.iter().map(|name| (*name).to_owned()).collect();
-        let mut params = CertificateParams::new(alternatives).expect("they are names");
+        let mut params = CertificateParams::new(alternatives).expect("valid names");
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-        let key = KeyPair::generate().expect("a key can be made");
+
+        let key = KeyPair::generate().expect("the key can be created");
         Identity {
-            certificate: params.self_signed(&key).expect("it can be signed").pem(),
+            certificate: params
+                .self_signed(&key)
+                .expect("the certificate can be signed")
+                .pem(),
             key: key.serialize_pem(),
         }
     }
 
-    /// Its certificate, in PEM.
+    /// The CA's own certificate, PEM-encoded.
     pub fn certificate(&self) -> String {
         self.0.pem()
     }
 
-    /// A certificate for these names, the first of which is its common name, for servers and clients. It has already
-    /// expired if `is_expired`.
+    /// Issues a server and client certificate for `names`. The first name is also the common name.
+    ///
+    /// If `is_expired` is set, the certificate has already expired.
     ///
     /// # Panics
     /// If a name is invalid.
@@ -88,7 +94,7 @@ impl Authority {
         self.issue_to(subject, None, names, validity)
     }
 
-    /// A certificate for these names that expires after `lifetime`.
+    /// Issues a certificate for `names` that expires after `lifetime`.
     ///
     /// # Panics
     /// If a name is invalid.
@@ -97,8 +103,8 @@ impl Authority {
         self.issue_to(subject, None, names, Validity::For(lifetime))
     }
 
-    /// A certificate for a client that is identified by its common name and organisation, such as a user of Kubernetes
-    /// and its group.
+    /// Issues a certificate for a client that is identified by common name and organisation, such
+    /// as a Kubernetes user and its group.
     ///
     /// # Panics
     /// If the random source fails.
@@ -124,6 +130,7 @@ impl Authority {
             ExtendedKeyUsagePurpose::ServerAuth,
             ExtendedKeyUsagePurpose::ClientAuth,
         ];
+
         match validity {
             Validity::Long => {}
             Validity::Expired => {
@@ -136,15 +143,18 @@ impl Authority {
                     rcgen::date_time_ymd(1970, 1, 1) + Duration::from_millis(now) + lifetime;
             }
         }
+
         let key = KeyPair::generate().expect("the key can be created");
-        let certificate = params.signed_by(&key, &self.0).expect("it can be signed");
+        let certificate = params
+            .signed_by(&key, &self.0)
+            .expect("the certificate can be signed");
         Identity {
             certificate: certificate.pem(),
             key: key.serialize_pem(),
         }
     }
 
-    /// A client configuration that trusts only this authority, with a client certificate if one is given.
+    /// Builds a client configuration that trusts only this CA, and presents `identity` if given.
     ///
     /// # Panics
     /// If the identity is invalid.
@@ -152,12 +162,14 @@ impl Authority {
         let mut roots = RootCertStore::empty();
         let root =
             CertificateDer::from_pem_slice(self.certificate().as_bytes()).expect("valid PEM");
-        roots.add(root).expect("a valid authority");
+        roots.add(root).expect("a valid CA certificate");
+
         let provider = Arc::new(rustls::crypto::ring::default_provider());
         let builder = ClientConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()
             .expect("ring supports these TLS versions")
             .with_root_certificates(roots);
+
         Arc::new(match identity {
             None => builder.with_no_client_auth(),
             Some(identity) => {
@@ -174,33 +186,35 @@ impl Authority {
     }
 }
 
-/// The client configuration of a policy whose `ca.crt` contains this certificate.
+/// Builds the client configuration that a policy gets if its `ca.crt` contains `certificate`.
 ///
 /// # Panics
-/// If it is not a certificate.
+/// If the string is not a certificate.
 pub fn trusting(certificate: &str) -> Arc<ClientConfig> {
-    let folder = tempfile::tempdir().expect("a folder can be made");
+    let folder = tempfile::tempdir().expect("the directory can be created");
     let secrets = folder.path().join("policy");
-    std::fs::create_dir(&secrets).expect("the folder can be written");
+    std::fs::create_dir(&secrets).expect("the directory is writable");
     std::fs::write(secrets.join(SecretFile::Authorities.name()), certificate)
-        .expect("the folder can be written");
+        .expect("the directory is writable");
+
     let secrets = SecretDir::new(folder.path()).load("policy");
     let tls = ClientTls {
         authorities: Authorities::File,
         ..ClientTls::default()
     };
     TlsMaterial::build(&tls, &secrets.expect("the file can be read"))
-        .expect("it is a certificate")
+        .expect("a valid certificate")
         .config()
 }
 
 impl Identity {
-    /// A self-signed certificate of X.509 version 1, which has no extensions and so no subjectAltName.
+    /// Generates a self-signed X.509 version 1 certificate. That version has no extensions, and
+    /// therefore no subjectAltName.
     ///
     /// # Panics
-    /// If `openssl` is missing or makes another version.
+    /// If `openssl` is missing or generates a different version.
     pub fn of_version_1(name: &str) -> Self {
-        let folder = tempfile::tempdir().expect("a folder can be made");
+        let folder = tempfile::tempdir().expect("the directory can be created");
         let openssl = |arguments: &[&str]| {
             let output = std::process::Command::new("openssl")
                 .args(arguments)
@@ -210,15 +224,19 @@ impl Identity {
             assert!(output.status.success(), "{arguments:?}: {output:?}");
             String::from_utf8_lossy(&output.stdout).into_owned()
         };
+
         let subject = format!("/CN={name}");
         let request = [
             "req", "-new", "-newkey", "rsa:2048", "-nodes", "-keyout", "key", "-out", "request",
         ];
         openssl(&[&request[..], &["-subj", &subject]].concat());
+
         let sign = ["x509", "-req", "-in", "request", "-signkey", "key"];
         openssl(&[&sign[..], &["-days", "30", "-out", "certificate"]].concat());
+
         let text = openssl(&["x509", "-in", "certificate", "-noout", "-text"]);
         assert!(text.contains("Version: 1 "), "{text}");
+
         let read = |name| {
             std::fs::read_to_string(folder.path().join(name)).expect("openssl wrote the file")
         };
@@ -228,14 +246,14 @@ impl Identity {
         }
     }
 
-    /// Writes `<name>.crt` and `<name>.key`.
+    /// Writes `<name>.crt` and `<name>.key` to a directory.
     ///
     /// # Panics
     /// If the files cannot be written.
     pub fn write(&self, folder: &Path, name: &str) {
         for (ending, text) in [("crt", &self.certificate), ("key", &self.key)] {
             std::fs::write(folder.join(format!("{name}.{ending}")), text)
-                .expect("the folder can be written");
+                .expect("the directory is writable");
         }
     }
 }

@@ -1,40 +1,44 @@
-//! A wall clock for one server that a test can shift.
+//! A wall clock that a test can shift for a single server.
 
 use std::{ffi::OsString, path::PathBuf, process::Command};
 
 use tempfile::TempDir;
 
-/// A wall clock that a test can shift. It is a small library that the server preloads, compiled here with `cc`, which
-/// Rust needs anyway.
+/// A wall clock that a test can shift.
+///
+/// The server preloads a small library that overrides the C library's time functions. The library
+/// is compiled with `cc`, which Rust already needs for linking.
 pub struct ShiftedClock {
     folder: TempDir,
 }
 
 impl ShiftedClock {
-    /// A clock with the machine's time.
+    /// Compiles the library. The clock starts without an offset.
     ///
     /// # Panics
     /// If the library cannot be compiled.
     pub fn new() -> Self {
-        let folder = TempDir::with_prefix("pawl-clock-").expect("the folder can be created");
+        let folder = TempDir::with_prefix("pawl-clock-").expect("the directory can be created");
         let clock = Self { folder };
+
         let source = clock.path("clock_shift.c");
-        std::fs::write(&source, include_str!("clock_shift.c")).expect("the folder can be written");
+        std::fs::write(&source, include_str!("clock_shift.c")).expect("the directory is writable");
         let output = Command::new("cc")
             .args(["-shared", "-fPIC", "-O1", "-o"])
             .args([clock.path("clock_shift.so"), source])
             .output()
-            .unwrap_or_else(|error| panic!("cc does not start ({error}): apt-get install gcc"));
+            .unwrap_or_else(|error| panic!("failed to run cc ({error}): apt-get install gcc"));
         assert!(
             output.status.success(),
             "{}",
             String::from_utf8_lossy(&output.stderr)
         );
+
         clock.shift(0);
         clock
     }
 
-    /// The environment variables for the server.
+    /// The environment variables that make a server use this clock.
     pub fn environment(&self) -> Vec<(&'static str, OsString)> {
         vec![
             ("LD_PRELOAD", self.path("clock_shift.so").into_os_string()),
@@ -42,15 +46,15 @@ impl ShiftedClock {
         ]
     }
 
-    /// Shifts the clock by so many seconds relative to the machine's.
+    /// Sets the clock's offset from the machine's wall clock, in seconds.
     ///
     /// # Panics
     /// If the file cannot be written.
     pub fn shift(&self, seconds: i64) {
-        // Padded to a fixed length, because the file is overwritten in place and a reader must not see old digits
-        // behind the new ones.
+        // The file is overwritten in place. Pad the number to a fixed length, so that a reader
+        // never sees old digits after the new ones.
         std::fs::write(self.path("seconds"), format!("{seconds:<20}"))
-            .expect("the folder can be written");
+            .expect("the directory is writable");
     }
 
     fn path(&self, name: &str) -> PathBuf {

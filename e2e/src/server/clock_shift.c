@@ -1,6 +1,8 @@
-/* Shifts the wall clock of the program it is preloaded into, by the seconds in the file that CLOCK_SHIFT names.
- * The monotonic clocks stay. Needs no allocation and no symbol of the next library, so that it works below any
- * allocator (libfaketime does not below jemalloc, which Debian's redis-server uses). */
+/* A library for LD_PRELOAD that shifts the wall clock. The offset in seconds is read from the file
+ * named by CLOCK_SHIFT. The monotonic clocks are not affected.
+ *
+ * It neither allocates nor looks up the original functions, so it works with any allocator.
+ * libfaketime does not work with jemalloc, which Debian's redis-server uses. */
 #define _GNU_SOURCE
 #include <fcntl.h>
 #include <stdlib.h>

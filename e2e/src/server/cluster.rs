@@ -1,4 +1,4 @@
-//! A Redis Cluster: three primaries with a replica each.
+//! A Redis Cluster of three primaries, each with one replica.
 
 use std::time::Duration;
 
@@ -14,7 +14,8 @@ mod members;
 
 const SLOTS: u16 = 16_384;
 
-/// The node timeout until the nodes know each other. They exchange what they know twice in this time.
+/// The node timeout while the nodes are still discovering each other. They gossip twice per
+/// timeout, so a short one speeds that up.
 const FIRST_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Three primaries, each with a third of the slots, and three replicas.
@@ -26,20 +27,22 @@ pub struct RedisClusterSet {
 }
 
 impl RedisClusterSet {
-    /// Starts it. A node that is silent for `timeout` is replaced by its replica.
+    /// Starts a cluster. A primary that is unresponsive for `timeout` is replaced by its replica.
     ///
     /// # Panics
-    /// If the nodes do not start or do not agree.
+    /// If the nodes fail to start or to form a cluster.
     pub fn start(timeout: Duration) -> Self {
         Self::start_with(timeout, RedisOptions::default())
     }
 
-    /// Starts it with these options of its nodes.
+    /// Like [`Self::start`], with `options` applied to every node.
     ///
     /// # Panics
-    /// If the nodes do not start or do not agree.
+    /// If the nodes fail to start or to form a cluster.
     pub fn start_with(timeout: Duration, options: RedisOptions) -> Self {
         let nodes: Vec<(RedisServer, u16)> = (0..6).map(|_| start_node(&options)).collect();
+
+        // Split the slots among the first three nodes, and introduce every node to the first.
         let first = &nodes[0].0;
         let third = SLOTS / 3;
         for (index, (node, bus)) in (0..).zip(&nodes) {
@@ -50,12 +53,15 @@ impl RedisClusterSet {
                 } else {
                     third * (index + 1)
                 };
-                let (from, to) = ((third * index).to_string(), (last - 1).to_string());
+                let from = (third * index).to_string();
+                let to = (last - 1).to_string();
                 let _: String = node.run(&["CLUSTER", "ADDSLOTSRANGE", &from, &to]);
             }
             let port = node.port().to_string();
             let _: String = first.run(&["CLUSTER", "MEET", "127.0.0.1", &port, &bus.to_string()]);
         }
+
+        // The other three nodes become replicas.
         let mut primaries: Vec<RedisServer> = nodes.into_iter().map(|(node, _)| node).collect();
         let replicas = primaries.split_off(3);
         for (replica, primary) in replicas.iter().zip(&primaries) {
@@ -66,13 +72,14 @@ impl RedisClusterSet {
                     .is_ok()
             });
         }
+
         let set = Self {
             options,
             timeout,
             primaries,
             replicas,
         };
-        until("all nodes agree", || {
+        until("all nodes agree on the slots", || {
             set.primaries.iter().chain(&set.replicas).all(|node| {
                 node.run::<String>(&["CLUSTER", "INFO"])
                     .contains("cluster_state:ok")
@@ -81,18 +88,19 @@ impl RedisClusterSet {
                             matches!(range, Value::Array(range) if range.len() == 4)))
             })
         });
-        until("the replicas follow", || {
+        until("the replicas are connected", || {
             set.replicas.iter().all(|replica| {
                 replica
                     .run::<String>(&["INFO", "replication"])
                     .contains("master_link_status:up")
             })
         });
+
         set.set_timeouts(timeout);
         set
     }
 
-    /// Changes how long a node is silent before it is replaced, also for its next start.
+    /// Sets `cluster-node-timeout` on every node, and persists it across restarts.
     fn set_timeouts(&self, timeout: Duration) {
         let timeout = timeout.as_millis().to_string();
         for node in self.primaries.iter().chain(&self.replicas) {
@@ -101,18 +109,18 @@ impl RedisClusterSet {
         }
     }
 
-    /// The addresses of the primaries at the start, host and port.
+    /// The `host:port` addresses of the initial primaries.
     pub fn nodes(&self) -> Vec<String> {
         let ports = self.primaries.iter().map(RedisServer::port);
         ports.map(|port| format!("127.0.0.1:{port}")).collect()
     }
 
-    /// The servers that were primaries at the start.
+    /// The servers that started as primaries.
     pub fn primaries(&self) -> &[RedisServer] {
         &self.primaries
     }
 
-    /// The servers that were replicas at the start, each of the primary with the same number.
+    /// The servers that started as replicas, in the same order as their primaries.
     pub fn replicas(&self) -> &[RedisServer] {
         &self.replicas
     }
@@ -123,18 +131,19 @@ impl RedisClusterSet {
         nodes.map(RedisServer::port).collect()
     }
 
-    /// The primary with this number and its replica, whichever is the primary now.
+    /// The two servers of the shard at `index`, regardless of their current roles.
     pub fn pair(&self, number: usize) -> Pair<'_> {
         Pair([&self.primaries[number], &self.replicas[number]])
     }
 
-    /// The number of the primary that has a key, with the key's slot.
+    /// Returns the index of the shard that serves `key`, and the key's slot.
     ///
     /// # Panics
-    /// If none has it.
+    /// If no node serves the slot.
     pub fn owner(&self, key: &str) -> (usize, u16) {
         let slot: u16 = self.primaries[0].run(&["CLUSTER", "KEYSLOT", key]);
-        // A node without the slot answers MOVED, and so does a replica.
+
+        // Replicas, and primaries that do not own the slot, reply with MOVED.
         let has = |node: &RedisServer| node.try_run::<i64>(&["EXISTS", key]).is_ok();
         let owner =
             (0..self.primaries.len()).find(|number| self.pair(*number).0.into_iter().any(has));
@@ -142,7 +151,7 @@ impl RedisClusterSet {
     }
 }
 
-/// Starts a node without slots, and returns it with the port at which other nodes reach it.
+/// Starts a node without slots, and returns it with its cluster bus port.
 fn start_node(options: &RedisOptions) -> (RedisServer, u16) {
     let bus = free_port();
     let mut options = options.clone();
@@ -150,7 +159,7 @@ fn start_node(options: &RedisOptions) -> (RedisServer, u16) {
         "cluster-enabled yes".to_owned(),
         format!("cluster-port {bus}"),
         format!("cluster-node-timeout {}", FIRST_TIMEOUT.as_millis()),
-        // A replica counts after its first data, which may be a ping.
+        // A replica can only be promoted after it has received data, and a ping is enough.
         "repl-ping-replica-period 1".to_owned(),
     ]);
     (RedisServer::start(options), bus)

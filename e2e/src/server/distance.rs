@@ -1,4 +1,4 @@
-//! A server that is far away, to count the round trips of a client by their time.
+//! A proxy that adds latency, so that a test can count a client's round trips by timing them.
 
 use std::{ops::AsyncFnMut, time::Duration};
 
@@ -13,40 +13,46 @@ use tokio::{
     time::{Instant, sleep_until},
 };
 
-/// The time of a round trip. It is much longer than all else that a call needs, also on a busy machine.
+/// The simulated round-trip time. It is much longer than the rest of a call takes, even on a busy
+/// machine.
 const ROUND_TRIP: Duration = Duration::from_millis(150);
-/// How often a client is measured. The shortest time counts, because others use the machine too.
+
+/// The number of measurements. Only the fastest counts, because other processes share the machine.
 const MEASURED: u32 = 8;
 
-/// A port of the loopback interface that leads to another one, with a delay. It ends when it is dropped.
+/// A proxy in front of a loopback port that delays all responses. It stops when dropped.
 pub struct Distance {
     port: u16,
     _tasks: JoinSet<()>,
 }
 
 impl Distance {
-    /// Starts with the delay that [`round_trips`] counts.
+    /// Starts a proxy with the delay that [`count_round_trips`] assumes.
     pub async fn to(upstream: u16) -> Self {
         Self::with_delay(upstream, ROUND_TRIP).await
     }
 
-    /// Starts on the current runtime.
+    /// Starts a proxy on the current runtime that delays each response by `delay`.
     ///
     /// # Panics
     /// If no port is free.
     pub async fn with_delay(upstream: u16, delay: Duration) -> Self {
-        let listener = TcpListener::bind(("127.0.0.1", 0)).await;
-        let listener = listener.expect("there is a free port");
-        let port = listener.local_addr().expect("it is bound").port();
+        let listener = TcpListener::bind(("127.0.0.1", 0))
+            .await
+            .expect("there is a free port");
+        let port = listener.local_addr().expect("the listener is bound").port();
+
         let mut tasks = JoinSet::new();
         tasks.spawn(async move {
             let mut connections = JoinSet::new();
             while let Ok((client, _)) = listener.accept().await {
                 if let Ok(server) = TcpStream::connect(("127.0.0.1", upstream)).await {
-                    // Otherwise small parts wait for a confirmation of the last one.
+                    // Otherwise Nagle's algorithm holds small writes back until the previous one is
+                    // acknowledged.
                     for stream in [&client, &server] {
                         let _ = stream.set_nodelay(true);
                     }
+
                     let (from_client, to_client) = client.into_split();
                     let (from_server, to_server) = server.into_split();
                     connections.spawn(pass(from_client, to_server, Duration::ZERO));
@@ -54,33 +60,38 @@ impl Distance {
                 }
             }
         });
+
         Self {
             port,
             _tasks: tasks,
         }
     }
 
-    /// Its port on 127.0.0.1.
+    /// The port on 127.0.0.1 that clients connect to.
     pub fn port(&self) -> u16 {
         self.port
     }
 }
 
-/// How many round trips `calls` needs. Its argument is different each time.
+/// Counts the round trips that `operation` needs through a proxy from [`LatencyProxy::start`].
+///
+/// `operation` runs several times, and receives the index of each run.
 pub async fn round_trips(mut calls: impl AsyncFnMut(u32)) -> usize {
     let mut shortest = Duration::MAX;
-    // The first ones connect and prepare what later ones use.
+    // The first runs are slower, because they connect and prepare state that later runs reuse.
     for number in 0..MEASURED {
         let start = Instant::now();
         calls(number).await;
         shortest = shortest.min(start.elapsed());
     }
-    usize::try_from(shortest.as_millis() / ROUND_TRIP.as_millis()).expect("it is a small number")
+
+    usize::try_from(shortest.as_millis() / ROUND_TRIP.as_millis()).expect("the count fits in usize")
 }
 
-/// Passes all data on, each part after its own delay.
+/// Forwards all data, each chunk `delay` after it was read.
 async fn pass(mut from: OwnedReadHalf, mut to: OwnedWriteHalf, delay: Duration) {
     let (sender, mut parts) = mpsc::channel::<(Instant, Vec<u8>)>(1024);
+
     let read = async move {
         let mut buffer = vec![0; 16 * 1024];
         while let Ok(count) = from.read(&mut buffer).await {
@@ -90,6 +101,7 @@ async fn pass(mut from: OwnedReadHalf, mut to: OwnedWriteHalf, delay: Duration) 
             }
         }
     };
+
     let write = async move {
         while let Some((at, part)) = parts.recv().await {
             sleep_until(at).await;
@@ -98,5 +110,6 @@ async fn pass(mut from: OwnedReadHalf, mut to: OwnedWriteHalf, delay: Duration) 
             }
         }
     };
+
     tokio::join!(read, write);
 }

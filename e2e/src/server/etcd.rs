@@ -1,4 +1,5 @@
-//! An etcd of one member or several, and a client of its JSON gateway for what administrators do.
+//! An etcd server, standalone or as a cluster member, with a client of its JSON gateway for
+//! administrative operations.
 
 use std::{
     net::{Ipv4Addr, SocketAddr, TcpStream},
@@ -25,30 +26,33 @@ use crate::http::Connection;
 
 pub mod cluster;
 
-/// The program. A newer version that is first in `PATH` takes its place.
+/// The etcd binary. To test a newer version, put it first in `PATH`.
 const ETCD: Program = Program {
     name: "etcd",
     install: "apt-get install etcd-server",
 };
-/// The code of gRPC for what does not exist.
+
+/// The gRPC status code `NOT_FOUND`.
 const GRPC_NOT_FOUND: u32 = 5;
-/// How long a server may take to answer, on a machine that builds something beside it.
+
+/// How long a server may take to respond, even while a build loads the machine.
 const PATIENCE: Duration = Duration::from_mins(1);
 
-/// How a server is to be started.
+/// Options for starting a server.
 #[derive(Clone, Debug, Default)]
 pub struct EtcdOptions {
-    /// Further flags.
+    /// Additional command-line flags.
     pub flags: Vec<String>,
-    /// Whether clients must use TLS and show a certificate.
+    /// Whether clients must use TLS and present a certificate.
     pub tls: bool,
-    /// The peer URLs of the cluster's members, and which of them this is. Empty for a cluster of one.
+    /// The advertised peer ports of all cluster members, and this member's index among them. The
+    /// list is empty for a standalone server.
     pub members: (Vec<u16>, usize),
-    /// The port on which it listens for the others, if a proxy is at the one that they know.
+    /// The port on which to listen for peers, if the advertised port belongs to a proxy.
     pub peer_port: Option<u16>,
 }
 
-/// An etcd on a free port of the loopback. Ended when it is dropped.
+/// An etcd server on a free loopback port. It is killed on drop.
 pub struct EtcdServer {
     options: EtcdOptions,
     port: u16,
@@ -58,10 +62,13 @@ pub struct EtcdServer {
     folder: TempDir,
 }
 
-/// A folder for the data. A cluster elects other leaders while its disk is slow, as beside a compiler, so its data is in memory.
-/// The tests kill processes, not machines.
+/// Creates the server's directory.
+///
+/// A cluster keeps its data in memory, because a slow disk (during a build, for example) causes
+/// leader elections. This loses nothing, since the tests kill processes, not machines.
 fn folder(options: &EtcdOptions) -> std::io::Result<TempDir> {
     const PREFIX: &str = "pawl-etcd-";
+
     let memory = std::env::var_os("PAWL_TEST_MEMORY").unwrap_or_else(|| "/dev/shm".into());
     let in_memory = (options.members.0.len() > 1)
         .then(|| TempDir::with_prefix_in(PREFIX, memory).ok())
@@ -69,9 +76,11 @@ fn folder(options: &EtcdOptions) -> std::io::Result<TempDir> {
     in_memory.map_or_else(|| TempDir::with_prefix(PREFIX), Ok)
 }
 
-/// A request for all keys with this prefix.
+/// Builds a range request for all keys with this prefix, which must end with `/`.
 fn range_of(prefix: &str) -> Value {
     let end = prefix.strip_suffix('/').expect("a prefix ends with /");
+
+    // `0` is the character after `/`.
     json!({
         "key": BASE64_STANDARD.encode(prefix),
         "range_end": BASE64_STANDARD.encode(format!("{end}0")),
@@ -79,27 +88,29 @@ fn range_of(prefix: &str) -> Value {
 }
 
 impl EtcdServer {
-    /// Starts one. Blocks until it answers; may be called within a runtime.
+    /// Starts a server, and blocks until it accepts connections. May be called within a runtime.
     ///
     /// # Panics
-    /// If the program is missing, with the command that installs it, or if it does not start.
+    /// If etcd is missing or fails to start.
     pub fn start() -> Self {
         Self::start_with(EtcdOptions::default())
     }
 
-    /// Starts one that is set up otherwise.
+    /// Like [`Self::start`], with options.
     ///
     /// # Panics
-    /// If the program is missing, with the command that installs it, or if it does not start.
+    /// If etcd is missing or fails to start.
     pub fn start_with(options: EtcdOptions) -> Self {
+        // Retry, because another process may bind one of the ports first.
         for _ in 0..5 {
-            let folder = folder(&options).expect("a folder can be made");
+            let folder = folder(&options).expect("the directory can be created");
             let authority = Authority::new("etcd");
             authority
                 .issue(&["localhost", "127.0.0.1"], false)
                 .write(folder.path(), "server");
             std::fs::write(folder.path().join("ca.crt"), authority.certificate())
-                .expect("the folder can be written");
+                .expect("the directory is writable");
+
             let (peers, member) = &options.members;
             let listens = options.peer_port.or_else(|| peers.get(*member).copied());
             let server = Self {
@@ -113,91 +124,99 @@ impl EtcdServer {
             if server.launch() {
                 return server;
             }
-            eprintln!("etcd ended at once, trying other ports: {}", server.log());
+
+            eprintln!(
+                "etcd exited immediately, trying other ports: {}",
+                server.log()
+            );
         }
-        panic!("etcd does not start");
+
+        panic!("etcd failed to start");
     }
 
-    /// Its port on 127.0.0.1.
+    /// The port on 127.0.0.1 that clients connect to.
     pub fn port(&self) -> u16 {
         self.port
     }
 
-    /// Its client URL.
+    /// The URL that clients connect to.
     pub fn url(&self) -> String {
         let scheme = if self.options.tls { "https" } else { "http" };
         format!("{scheme}://127.0.0.1:{}", self.port)
     }
 
-    /// The authority that signed its certificate, and signs those of its clients.
+    /// The CA that issued the server's certificate, and that the server trusts for clients.
     pub fn authority(&self) -> &Authority {
         &self.authority
     }
 
-    /// A client certificate for a user.
+    /// Issues a client certificate for the user `name`.
     pub fn client(&self, name: &str) -> Identity {
         self.authority.issue_client(name, "pawl")
     }
 
-    /// Stops it (SIGSTOP).
+    /// Pauses the server (SIGSTOP).
     pub fn pause(&self) {
         self.signal(Signal::STOP);
     }
 
-    /// Lets it go on (SIGCONT).
+    /// Resumes the server (SIGCONT).
     pub fn resume(&self) {
         self.signal(Signal::CONT);
     }
 
-    /// Kills it (SIGKILL).
+    /// Kills the server (SIGKILL).
     pub fn kill(&self) {
         if let Some(process) = &*self.process() {
             process.kill();
         }
     }
 
-    /// Kills it and starts it again with its data, on the same port.
+    /// Kills the server and restarts it with its data, on the same port.
     ///
     /// # Panics
-    /// If it does not start.
+    /// If the server fails to start.
     pub fn crash_and_restart(&self) {
         self.kill();
-        assert!(self.launch(), "it ended: {}", self.log());
+        assert!(self.launch(), "etcd exited: {}", self.log());
     }
 
-    /// Kills it and starts an empty one on the same port.
+    /// Kills the server and starts an empty one on the same port.
     ///
     /// # Panics
-    /// If it does not start.
+    /// If the server fails to start.
     pub fn replace(&self) {
         self.kill();
         std::fs::remove_dir_all(self.data()).expect("the data can be removed");
-        assert!(self.launch(), "it ended: {}", self.log());
+        assert!(self.launch(), "etcd exited: {}", self.log());
     }
 
-    /// Kills it, copies its data directory, and starts it again.
+    /// Kills the server, copies its data directory, and restarts it.
     ///
     /// # Panics
-    /// If it does not start.
+    /// If the server fails to start.
     pub fn back_up(&self) {
         self.kill();
+
         let copied = Command::new("cp")
             .arg("-a")
             .args([self.data(), self.backup()])
             .status();
         assert!(copied.is_ok_and(|status| status.success()));
-        assert!(self.launch(), "it ended: {}", self.log());
+
+        assert!(self.launch(), "etcd exited: {}", self.log());
     }
 
-    /// Kills it and starts it on the data of [`Self::back_up`]. The cluster id stays the same.
+    /// Kills the server and restarts it with the data saved by [`Self::back_up`]. The cluster id
+    /// stays the same.
     ///
     /// # Panics
-    /// If there is no backup, or if it does not start.
+    /// If there is no backup, or the server fails to start.
     pub fn restore(&self) {
         self.kill();
         std::fs::remove_dir_all(self.data()).expect("the data can be removed");
         std::fs::rename(self.backup(), self.data()).expect("there is a backup");
-        assert!(self.launch(), "it ended: {}", self.log());
+        assert!(self.launch(), "etcd exited: {}", self.log());
     }
 
     fn backup(&self) -> PathBuf {
@@ -207,33 +226,38 @@ impl EtcdServer {
     /// Calls a method of the JSON gateway, such as `lease/leases`.
     ///
     /// # Panics
-    /// If it is refused.
+    /// If the call fails.
     pub async fn call(&self, method: &str, body: &Value) -> Value {
         let (status, answer) = self.try_call(method, body).await;
         assert!((200..300).contains(&status), "{method}: {answer}");
         answer
     }
 
-    /// Calls a method of the JSON gateway. Answers the status and the body.
+    /// Calls a method of the JSON gateway, and returns the HTTP status and the body.
     ///
     /// # Panics
-    /// If it does not answer.
+    /// If the server does not respond.
     pub async fn try_call(&self, method: &str, body: &Value) -> (u16, Value) {
         let address = SocketAddr::from((Ipv4Addr::LOCALHOST, self.port));
-        let mut connection = Connection::open(address).await.expect("it accepts");
+        let mut connection = Connection::open(address)
+            .await
+            .expect("the server accepts connections");
+
         let path = format!("/v3/{method}");
         let (status, answer) = connection
             .send(Method::POST, &path, body.to_string())
             .await
-            .expect("it answers");
+            .expect("the server responds");
+
         let answer = serde_json::from_slice(&answer).unwrap_or(Value::Null);
         (status.as_u16(), answer)
     }
 
-    /// Ends all leases, as `etcdctl lease revoke` does. A lease may expire by itself between the list and its revocation.
+    /// Revokes all etcd leases, as `etcdctl lease revoke` does. Tolerates leases that expire
+    /// between being listed and being revoked.
     ///
     /// # Panics
-    /// If a revocation is refused.
+    /// If a revocation fails.
     pub async fn revoke_leases(&self) {
         let leases = self.call("lease/leases", &json!({})).await;
         for lease in leases["leases"].as_array().into_iter().flatten() {
@@ -248,10 +272,10 @@ impl EtcdServer {
         }
     }
 
-    /// Discards the history up to the present revision, as `etcdctl compact` does.
+    /// Discards the history up to the current revision, as `etcdctl compact` does.
     ///
     /// # Panics
-    /// If it is refused.
+    /// If the compaction fails.
     pub async fn compact(&self) {
         let status = self.call("maintenance/status", &json!({})).await;
         let revision = &status["header"]["revision"];
@@ -259,92 +283,101 @@ impl EtcdServer {
         self.call("kv/compaction", &compaction).await;
     }
 
-    /// The bytes of its database that are in use.
+    /// The number of bytes in use in the database.
     ///
     /// # Panics
-    /// If it does not answer.
+    /// If the server does not respond.
     pub async fn size_in_use(&self) -> u64 {
         let status = self.call("maintenance/status", &json!({})).await;
         let size = status["dbSizeInUse"]
             .as_str()
             .and_then(|size| size.parse().ok());
-        size.expect("it has a size")
+        size.expect("the status includes the size")
     }
 
     /// The number of keys with this prefix.
     ///
     /// # Panics
-    /// If it does not answer.
+    /// If the server does not respond.
     pub async fn count(&self, prefix: &str) -> u64 {
         let mut range = range_of(prefix);
         range["count_only"] = true.into();
         let answer = self.call("kv/range", &range).await;
-        // The gateway leaves out a zero.
+
+        // The gateway omits the count if it is zero.
         let count = answer["count"].as_str().map(str::parse);
-        count.map_or(0, |count| count.expect("it is a number"))
+        count.map_or(0, |count| count.expect("the count is a number"))
     }
 
-    /// The keys with this prefix, and whether each has a lease.
+    /// Lists the keys with this prefix, and whether each is attached to an etcd lease.
     ///
     /// # Panics
-    /// If they are no text.
+    /// If a key is not UTF-8.
     pub async fn keys(&self, prefix: &str) -> Vec<(String, bool)> {
         let has_lease = |kv: &Value| kv["lease"].as_str().is_some_and(|lease| lease != "0");
         self.range(prefix, has_lease).await
     }
 
-    /// The keys with this prefix, and how often each was written since it was created.
+    /// Lists the keys with this prefix, and how often each has been written since its creation.
     ///
     /// # Panics
-    /// If they are no text.
+    /// If a key is not UTF-8.
     pub async fn versions(&self, prefix: &str) -> Vec<(String, u32)> {
         let version = |kv: &Value| kv["version"].as_str().and_then(|text| text.parse().ok());
         let all = self.range(prefix, version).await;
         all.into_iter()
-            .map(|(key, version)| (key, version.expect("each key has one")))
+            .map(|(key, version)| (key, version.expect("each key has a version")))
             .collect()
     }
 
+    /// Lists the keys with this prefix, each with what `extract` returns for its entry.
     async fn range<T>(&self, prefix: &str, of: impl Fn(&Value) -> T) -> Vec<(String, T)> {
         let answer = self.call("kv/range", &range_of(prefix)).await;
         let kvs = answer["kvs"].as_array().cloned().unwrap_or_default();
+
         let read = |kv: &Value| {
             let key = BASE64_STANDARD.decode(kv["key"].as_str()?).ok()?;
             Some((String::from_utf8(key).ok()?, of(kv)))
         };
-        kvs.iter().map(|kv| read(kv).expect("it is text")).collect()
+        kvs.iter()
+            .map(|kv| read(kv).expect("the key is UTF-8"))
+            .collect()
     }
 
-    /// Whether it is of a version that can end the leases of live holders (etcd issue 15247), as Debian's 3.4.
+    /// Returns whether the binary is etcd 3.4, as in Debian. That version can revoke the leases of
+    /// live holders (etcd issue 15247).
     ///
     /// # Panics
-    /// If the program does not start.
+    /// If the binary cannot be run.
     pub fn lacks_fix(&self) -> bool {
         let output = std::process::Command::new(ETCD.name)
             .arg("--version")
             .output()
-            .expect("etcd tells its version");
+            .expect("etcd prints its version");
         String::from_utf8_lossy(&output.stdout).contains("etcd Version: 3.4.")
     }
 
-    /// A counter among its metrics, over all labels.
+    /// Reads a counter from `/metrics`, summed over all labels.
     ///
     /// # Panics
-    /// If it does not answer.
+    /// If the server does not respond.
     pub async fn counter(&self, name: &str) -> u64 {
         let address = SocketAddr::from((Ipv4Addr::LOCALHOST, self.port));
-        let mut connection = Connection::open(address).await.expect("it accepts");
+        let mut connection = Connection::open(address)
+            .await
+            .expect("the server accepts connections");
         let (_, metrics) = connection
             .send(Method::GET, "/metrics", "")
             .await
-            .expect("it answers");
+            .expect("the server responds");
+
         let metrics = String::from_utf8_lossy(&metrics).into_owned();
         let of_name = metrics.lines().filter_map(|line| line.strip_prefix(name));
         let values = of_name.filter_map(|rest| rest.rsplit(' ').next()?.parse::<u64>().ok());
         values.sum()
     }
 
-    /// Its log.
+    /// The server's log, including the output from before any restart.
     pub fn log(&self) -> String {
         self.process()
             .as_ref()
@@ -366,21 +399,26 @@ impl EtcdServer {
         self.folder.path().join("data")
     }
 
-    /// Starts the process; false if it ended.
+    /// Starts the process and waits until it accepts connections. Returns `false` if it exits
+    /// instead.
     fn launch(&self) -> bool {
         let peers = format!("http://127.0.0.1:{}", self.peers);
         let path = |name: &str| self.folder.path().join(name).display().to_string();
-        let (members, member) = &self.options.members;
         let name = |member: usize| format!("member-{member}");
-        let all = members.iter().enumerate();
-        let all = all.map(|(member, port)| format!("{}=http://127.0.0.1:{port}", name(member)));
-        let all: Vec<String> = all.collect();
+
+        let (members, member) = &self.options.members;
+        let member_urls: Vec<String> = members
+            .iter()
+            .enumerate()
+            .map(|(member, port)| format!("{}=http://127.0.0.1:{port}", name(member)))
+            .collect();
         let own = members.get(*member).copied().unwrap_or(self.peers);
-        let cluster = if all.is_empty() {
+        let cluster = if member_urls.is_empty() {
             format!("{}={peers}", name(0))
         } else {
-            all.join(",")
+            member_urls.join(",")
         };
+
         let mut flags = vec![
             format!("--data-dir={}", self.data().display()),
             format!("--listen-client-urls={}", self.url()),
@@ -399,8 +437,10 @@ impl EtcdServer {
             ]);
         }
         flags.extend(self.options.flags.iter().cloned());
+
         let log = self.folder.path().join("etcd.log");
         let process = Process::start(ETCD, flags, &[], None, &log);
+
         let start = Instant::now();
         while TcpStream::connect((Ipv4Addr::LOCALHOST, self.port)).is_err() {
             if process.has_ended() {
@@ -410,6 +450,7 @@ impl EtcdServer {
             assert!(start.elapsed() < PATIENCE, "etcd: {}", process.log());
             thread::sleep(Duration::from_millis(10));
         }
+
         *self.process() = Some(process);
         true
     }

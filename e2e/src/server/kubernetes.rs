@@ -1,17 +1,18 @@
 //! A Kubernetes API server with its etcd, without controllers, scheduler or nodes.
 //!
-//! Everything that the API server itself implements is real: storage and `resourceVersion`, watches, admission
-//! (webhooks, CEL, validating admission policies), RBAC, priority and fairness, and service-account tokens. The work of
-//! controllers is missing: namespaces get no `default` service account, no garbage is collected, and pods never run.
-//! The test cluster (`e2e/cluster`) has all of that.
+//! Everything that the API server itself implements is real: storage and `resourceVersion`,
+//! watches, admission (webhooks, CEL, validating admission policies), RBAC, priority and fairness,
+//! and service-account tokens. Nothing that controllers do happens: namespaces get no `default`
+//! service account, no garbage is collected, and pods never run. Tests that need those use the
+//! [test cluster](crate::cluster).
 //!
 //! ```no_run
 //! # async fn example() {
-//! use pawl_e2e::server::kubernetes::{Access, KubernetesServer};
+//! use pawl_e2e::server::kubernetes::{AccountPermissions, KubernetesServer};
 //! let server = KubernetesServer::start();
 //! server.apply(include_str!("../../../crds/lockpolicies.pawl.dev.yaml")).await;
-//! let account = server.account("team-a", "app", &Access::default()).await;
-//! let client = server.client_of(&account);
+//! let account = server.create_account("team-a", "app", &AccountPermissions::default()).await;
+//! let client = server.client_for(&account);
 //! # }
 //! ```
 
@@ -42,30 +43,30 @@ const ETCD: Program = Program {
     install: "apt-get install etcd-server",
 };
 
-/// How long a server may take to answer, on a busy machine.
+/// How long a server may take to become ready on a busy machine.
 const PATIENCE: Duration = Duration::from_mins(2);
 
 /// Options for starting a server.
 #[derive(Clone, Debug, Default)]
 pub struct KubernetesOptions {
-    /// Additional flags of kube-apiserver, such as `--max-mutating-requests-inflight=1`. They override earlier ones
-    /// with the same name.
+    /// Additional flags for kube-apiserver, such as `--max-mutating-requests-inflight=1`. They
+    /// override default flags of the same name.
     pub flags: Vec<String>,
-    /// Additional environment variables of kube-apiserver.
+    /// Additional environment variables for kube-apiserver.
     pub environment: Vec<(&'static str, OsString)>,
 }
 
-/// An API server on a free port of the loopback interface, with its own etcd. It ends when it is dropped.
+/// An API server on a free loopback port, with its own etcd. Both are killed on drop.
 pub struct KubernetesServer {
     options: KubernetesOptions,
     port: u16,
     store: Ports,
     admin: Account,
     authority: Authority,
-    /// The certificate of the authority.
+    /// The CA's certificate, PEM-encoded.
     authority_pem: String,
     identity: Identity,
-    /// Declared before the folder, so that the processes end before it is deleted.
+    /// Declared before `dir`, so that the processes are killed before the directory is deleted.
     api: Mutex<Option<Process>>,
     etcd: Mutex<Option<Process>>,
     folder: TempDir,
@@ -78,47 +79,51 @@ struct Ports {
 }
 
 impl KubernetesServer {
-    /// Starts a server with RBAC and the default admission plugins. Blocks until it answers; may be called within a
-    /// runtime.
+    /// Starts a server with RBAC and the default admission plugins, and blocks until it is ready.
+    /// May be called within a runtime.
     ///
     /// # Panics
-    /// If a program is missing, with the command that installs or builds it, or if the server does not start.
+    /// If etcd or kube-apiserver is missing or fails to start.
     pub fn start() -> Self {
         Self::start_with(KubernetesOptions::default())
     }
 
-    /// Starts a server with options.
+    /// Like [`Self::start`], with options.
     ///
     /// # Panics
-    /// If a program is missing, with the command that installs or builds it, or if the server does not start.
+    /// If etcd or kube-apiserver is missing or fails to start.
     pub fn start_with(options: KubernetesOptions) -> Self {
+        // Retry, because another process may bind one of the ports first.
         for _ in 0..5 {
             let server = Self::prepare(options.clone());
             if server.launch_store() && server.launch_api() {
                 return server;
             }
-            let (etcd, api) = (log_of(&server.etcd), log_of(&server.api));
-            eprintln!("a server ended at once, trying other ports: {etcd}\n{api}");
+
+            let etcd = log_of(&server.etcd);
+            let api = log_of(&server.api);
+            eprintln!("a server exited immediately, trying other ports: {etcd}\n{api}");
         }
-        panic!("kube-apiserver does not start");
+
+        panic!("kube-apiserver failed to start");
     }
 
-    /// Its address, `https://127.0.0.1:<port>`.
+    /// The server's URL, `https://127.0.0.1:<port>`.
     pub fn url(&self) -> String {
         format!("https://127.0.0.1:{}", self.port)
     }
 
-    /// Its port on 127.0.0.1.
+    /// The port on 127.0.0.1 that clients connect to.
     pub fn port(&self) -> u16 {
         self.port
     }
 
-    /// The certificate of the authority that issued the server's, PEM.
+    /// The PEM-encoded certificate of the CA that issued the server's certificate.
     pub fn authority(&self) -> &str {
         &self.authority_pem
     }
 
-    /// Its certificate and key.
+    /// The server's certificate and key.
     pub(super) fn identity(&self) -> &Identity {
         &self.identity
     }
@@ -133,29 +138,31 @@ impl KubernetesServer {
         &self.admin
     }
 
-    /// A client for the administrator. It must be created within a runtime, and stops working when that ends.
+    /// Creates a client for the administrator. It must be created within a runtime, and stops
+    /// working when that runtime shuts down.
     pub fn client(&self) -> Client {
         self.client_of(&self.admin)
     }
 
-    /// A client for an account, without automatic retries. It must be created within a runtime, and stops working when
-    /// that ends.
+    /// Creates a client for an account, without automatic retries. It must be created within a
+    /// runtime, and stops working when that runtime shuts down.
     ///
     /// # Panics
-    /// Outside a runtime.
+    /// If called outside a runtime.
     pub fn client_of(&self, account: &Account) -> Client {
         Client::try_from(self.config_of(account)).expect("the configuration is valid")
     }
 
-    /// The client configuration of an account.
+    /// Builds the client configuration for an account.
     ///
     /// # Panics
-    /// Never, because its parts are valid constants.
+    /// Never in practice, because the URL and the certificate are generated here.
     pub fn config_of(&self, account: &Account) -> Config {
         let authority =
             rustls::pki_types::pem::PemObject::from_pem_slice(self.authority_pem.as_bytes())
                 .map(|der: rustls::pki_types::CertificateDer<'_>| der.as_ref().to_vec())
                 .expect("valid PEM");
+
         let mut config = Config::new(self.url().parse().expect("a valid URL"));
         config.root_cert = Some(vec![authority]);
         config.auth_info = AuthInfo {
@@ -169,7 +176,8 @@ impl KubernetesServer {
         config
     }
 
-    /// A kubeconfig file for the account, for the `KUBECONFIG` of other programs. It exists as long as the server.
+    /// Writes a kubeconfig file for the account, to pass to other programs as `KUBECONFIG`. The
+    /// file is deleted when the server is dropped.
     ///
     /// # Panics
     /// If the file cannot be written.
@@ -177,13 +185,14 @@ impl KubernetesServer {
         self.kubeconfig_at(account, &self.url())
     }
 
-    /// The same for a different address, such as that of a proxy.
+    /// Like [`Self::kubeconfig`], but for a different URL, such as that of a proxy.
     ///
     /// # Panics
     /// If the file cannot be written.
     pub fn kubeconfig_at(&self, account: &Account, url: &str) -> PathBuf {
         let name = format!("{}-{:x}.kubeconfig", account.name(), rand::random::<u64>());
         let path = self.folder.path().join(name);
+
         let text = serde_json::json!({
             "apiVersion": "v1",
             "kind": "Config",
@@ -197,7 +206,8 @@ impl KubernetesServer {
                 "cluster": "test", "user": "test", "namespace": account.namespace(),
             }}],
         });
-        std::fs::write(&path, text.to_string()).expect("the folder can be written");
+
+        std::fs::write(&path, text.to_string()).expect("the directory is writable");
         path
     }
 
@@ -206,7 +216,7 @@ impl KubernetesServer {
         with(&self.api, |process| process.signal(Signal::STOP));
     }
 
-    /// Resumes it (SIGCONT).
+    /// Resumes the API server (SIGCONT).
     pub fn resume(&self) {
         with(&self.api, |process| process.signal(Signal::CONT));
     }
@@ -221,27 +231,28 @@ impl KubernetesServer {
         with(&self.etcd, |process| process.signal(Signal::CONT));
     }
 
-    /// Kills the API server (SIGKILL) and waits until it has ended. Stored objects remain.
+    /// Kills the API server (SIGKILL) and waits for it to exit. Stored objects are kept.
     pub fn kill(&self) {
         with(&self.api, Process::kill);
     }
 
-    /// Restarts a killed API server on the same port and waits until it answers.
+    /// Restarts a killed API server on the same port, and waits until it is ready.
     ///
     /// # Panics
-    /// If it does not start.
+    /// If the server fails to start.
     pub fn start_again(&self) {
-        assert!(self.launch_api(), "it ended: {}", self.log());
+        assert!(self.launch_api(), "kube-apiserver exited: {}", self.log());
     }
 
     /// Kills both processes and restarts them with the stored objects.
     ///
     /// # Panics
-    /// If they do not start.
+    /// If a server fails to start.
     pub fn crash_and_restart(&self) {
         with(&self.api, Process::kill);
         with(&self.etcd, Process::kill);
-        assert!(self.launch_store(), "it ended: {}", log_of(&self.etcd));
+
+        assert!(self.launch_store(), "etcd exited: {}", log_of(&self.etcd));
         self.start_again();
     }
 
@@ -250,12 +261,16 @@ impl KubernetesServer {
         log_of(&self.api)
     }
 
+    /// Chooses ports and writes the credentials, without starting any process.
     fn prepare(options: KubernetesOptions) -> Self {
-        let folder = TempDir::with_prefix("pawl-kubernetes-").expect("the folder can be created");
+        let folder =
+            TempDir::with_prefix("pawl-kubernetes-").expect("the directory can be created");
+
         let authority = Authority::new("kubernetes");
         let names = ["localhost", "127.0.0.1", "kubernetes.default.svc"];
         let identity = authority.issue(&names, false);
         identity.write(folder.path(), "server");
+
         let accounts = KeyPair::generate().expect("the key can be created");
         let admin = Account::administrator();
         for (name, text) in [
@@ -264,8 +279,9 @@ impl KubernetesServer {
             ("accounts.pub", accounts.public_key_pem()),
             ("tokens.csv", admin.line()),
         ] {
-            std::fs::write(folder.path().join(name), text).expect("the folder can be written");
+            std::fs::write(folder.path().join(name), text).expect("the directory is writable");
         }
+
         Self {
             options,
             port: free_port(),
@@ -283,10 +299,13 @@ impl KubernetesServer {
         }
     }
 
-    /// Starts etcd. Returns false if it ended. Its readiness shows in that of the API server.
+    /// Starts etcd and waits until it accepts connections. Returns `false` if it exits instead.
+    ///
+    /// The API server's readiness check covers whether etcd is actually ready.
     fn launch_store(&self) -> bool {
         let Ports { clients, peers } = self.store;
-        let (clients, peers) = (local(clients), local(peers));
+        let clients = local(clients);
+        let peers = local(peers);
         let data = self.folder.path().join("etcd").display().to_string();
         let process = Process::start(
             ETCD,
@@ -302,6 +321,7 @@ impl KubernetesServer {
             None,
             &self.folder.path().join("etcd.log"),
         );
+
         let start = Instant::now();
         let address = (std::net::Ipv4Addr::LOCALHOST, self.store.clients);
         while std::net::TcpStream::connect(address).is_err() {
@@ -312,11 +332,12 @@ impl KubernetesServer {
             assert!(start.elapsed() < PATIENCE, "etcd: {}", process.log());
             thread::sleep(Duration::from_millis(10));
         }
+
         *lock(&self.etcd) = Some(process);
         true
     }
 
-    /// Starts the API server and waits until it is ready. Returns false if it ended.
+    /// Starts the API server and waits until it is ready. Returns `false` if it exits instead.
     fn launch_api(&self) -> bool {
         let process = Process::start(
             Program {
@@ -328,6 +349,7 @@ impl KubernetesServer {
             None,
             &self.folder.path().join("api.log"),
         );
+
         let start = Instant::now();
         while !self.is_ready() {
             if process.has_ended() {
@@ -341,6 +363,7 @@ impl KubernetesServer {
             );
             thread::sleep(Duration::from_millis(50));
         }
+
         *lock(&self.api) = Some(process);
         true
     }
@@ -364,7 +387,8 @@ impl KubernetesServer {
             "--service-cluster-ip-range=10.0.0.0/24".to_owned(),
             "--endpoint-reconciler-type=none".to_owned(),
             "--authorization-mode=RBAC".to_owned(),
-            // The plugin requires service accounts in each namespace, which a controller would create.
+            // This plugin requires a service account in each namespace, and there is no controller
+            // to create one.
             "--disable-admission-plugins=ServiceAccount".to_owned(),
             "--shutdown-delay-duration=0s".to_owned(),
         ];
@@ -372,7 +396,8 @@ impl KubernetesServer {
         flags
     }
 
-    /// Requests `/readyz` in a thread with its own runtime, because the caller may already be in one.
+    /// Requests `/readyz`. Uses a separate thread and runtime, because the caller may already be
+    /// inside a runtime.
     fn is_ready(&self) -> bool {
         let config = self.config_of(&self.admin);
         let ask = async move {
@@ -384,6 +409,7 @@ impl KubernetesServer {
                 Ok(Ok(text)) if text == "ok"
             )
         };
+
         let asking = thread::spawn(move || {
             tokio::runtime::Builder::new_current_thread()
                 .enable_all()

@@ -1,21 +1,22 @@
-//! Drops packets on the loopback interface, in a network namespace of the test.
+//! Drops packets on the loopback interface, inside a network namespace created for the test.
 //!
-//! A [`proxy`](super::proxy) that delays data still acknowledges it and accepts new connections. Here nothing is
-//! acknowledged, and connection attempts get no answer.
+//! A [`proxy`](super::proxy) that delays data still acknowledges it, and still accepts new
+//! connections. With dropped packets nothing is acknowledged, and connection attempts get no
+//! response.
 
 #![expect(
     clippy::panic,
-    reason = "a test that cannot have its network fails, with the reason"
+    reason = "a test must fail, with the reason, if its network cannot be set up"
 )]
 
 use std::process::Command;
 
 use rustix::process::getuid;
 
-/// Set in the process that runs in its own network namespace.
+/// The environment variable that marks the child process inside the network namespace.
 const OWN: &str = "PAWL_OWN_NETWORK";
 
-/// The dropped packets of a connection.
+/// Which of a connection's packets are dropped.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Way {
     /// Packets to the server.
@@ -26,23 +27,27 @@ pub enum Way {
     Both,
 }
 
-/// Can drop packets. It exists only in a separate network namespace.
+/// The capability to drop packets. Only tests in their own network namespace receive one.
 #[derive(Clone, Copy, Debug)]
 pub struct Packets(());
 
-/// Packets to or from some ports are dropped until this value is dropped.
+/// A guard for the `iptables` rules that drop packets. Dropping it removes the rules.
 #[derive(Debug)]
 pub struct Loss(Vec<String>);
 
-/// Runs a test of this program in its own network namespace: calls `test` there, and returns in the outer process when
-/// it has passed. Without root, it calls `test` without the ability to drop packets. `name` is the test's name behind
-/// `module_path!()`.
+/// Runs a test in its own network namespace.
+///
+/// This re-executes the test binary in a new namespace, where it calls `test`, and returns once
+/// that child process has passed. `name` is the name of the test, prefixed with `module_path!()`.
+///
+/// Without root privileges, `test` runs in this process and receives `None`.
 ///
 /// # Panics
-/// If the test fails, or `unshare`, `ip` or `iptables` (Debian's util-linux, iproute2 and iptables) is missing.
+/// If the test fails, or `unshare`, `ip` or `iptables` (Debian's util-linux, iproute2 and iptables)
+/// is missing.
 pub fn in_own_network(name: &str, test: impl FnOnce(Option<Packets>)) {
     if std::env::var_os(OWN).is_some() {
-        // An API server starts only if there is a default route.
+        // A Kubernetes API server only starts if there is a default route.
         for arguments in [
             "link set lo up",
             "link add out type veth peer name nowhere",
@@ -55,21 +60,27 @@ pub fn in_own_network(name: &str, test: impl FnOnce(Option<Packets>)) {
         }
         return test(Some(Packets(())));
     }
+
     if !getuid().is_root() {
         eprintln!("{name}: without root no packets are dropped; data is delayed instead");
         return test(None);
     }
-    let (_, name) = name.split_once("::").expect("a crate has modules");
-    let program = std::env::current_exe().expect("the program has a path");
+
+    // A filter that matches no test would pass, so check first that the test exists.
+    let (_, name) = name
+        .split_once("::")
+        .expect("the name starts with the crate");
+    let program = std::env::current_exe().expect("the test binary has a path");
     let listed = Command::new(&program)
         .args([name, "--exact", "--list"])
         .output();
-    let listed = listed.expect("a test program starts").stdout;
+    let listed = listed.expect("the test binary starts").stdout;
     assert!(
         listed.starts_with(name.as_bytes()),
         "there is no test {name}"
     );
-    // The parent-death signal persists across each exec, so the inner process always ends with this one.
+
+    // The parent-death signal survives each exec, so the child never outlives this process.
     let status = Command::new("setpriv")
         .args(["--pdeathsig", "KILL", "--", "unshare", "--net", "--"])
         .arg(program)
@@ -84,7 +95,7 @@ pub fn in_own_network(name: &str, test: impl FnOnce(Option<Packets>)) {
 }
 
 impl Packets {
-    /// Drops the packets of connections to these ports of the loopback interface.
+    /// Drops the packets of connections to these loopback ports, until the guard is dropped.
     ///
     /// # Panics
     /// If `iptables` fails.
@@ -98,9 +109,11 @@ impl Packets {
                 rules.push(format!("INPUT -p tcp --sport {port} -j DROP"));
             }
         }
+
         for rule in &rules {
             run("iptables", &format!("-w -A {rule}"));
         }
+
         Loss(rules)
     }
 }

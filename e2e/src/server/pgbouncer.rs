@@ -1,4 +1,4 @@
-//! Debian's `pgbouncer` in front of a Postgres.
+//! Debian's `pgbouncer` in front of a Postgres server.
 
 use std::{
     fs,
@@ -15,10 +15,10 @@ use super::{
     postgres::{PostgresServer, path, server_user, temp_folder},
 };
 
-/// How long it may take to start.
+/// How long the pooler may take to start.
 const PATIENCE: Duration = Duration::from_secs(10);
 
-/// A running pooler.
+/// A running connection pooler. It is killed on drop.
 pub struct PgBouncer {
     port: u16,
     _process: Process,
@@ -26,14 +26,15 @@ pub struct PgBouncer {
 }
 
 impl PgBouncer {
-    /// Starts a pooler in front of `server` in `pool_mode` (`session`, `transaction`) with this many server
-    /// connections.
+    /// Starts a pooler in front of `server`, with `pool_size` server connections. `pool_mode` is
+    /// `session` or `transaction`.
     ///
     /// # Panics
-    /// If the package is missing, with the command that installs it, or the pooler does not start.
+    /// If the package is missing or the pooler fails to start.
     pub fn start(server: &PostgresServer, pool_mode: &str, pool_size: u32) -> Self {
         let port = free_port();
         let folder = temp_folder();
+
         let settings = folder.path().join("pgbouncer.ini");
         let text = format!(
             "[databases]\npostgres = host=127.0.0.1 port={} dbname=postgres user=postgres\n\
@@ -43,6 +44,7 @@ impl PgBouncer {
             server.port()
         );
         fs::write(&settings, text).expect("the settings can be written");
+
         let process = Process::start(
             Program {
                 name: "pgbouncer",
@@ -53,12 +55,14 @@ impl PgBouncer {
             server_user().map(|_| "postgres"),
             &folder.path().join("log"),
         );
+
         let start = Instant::now();
         while TcpStream::connect((Ipv4Addr::LOCALHOST, port)).is_err() {
             let is_patient = start.elapsed() < PATIENCE && !process.has_ended();
             assert!(is_patient, "pgbouncer does not listen: {}", process.log());
             thread::sleep(Duration::from_millis(20));
         }
+
         Self {
             port,
             _process: process,
@@ -66,12 +70,12 @@ impl PgBouncer {
         }
     }
 
-    /// Its port on 127.0.0.1.
+    /// The port on 127.0.0.1 that clients connect to.
     pub fn port(&self) -> u16 {
         self.port
     }
 
-    /// Its address for clients.
+    /// The connection URL for clients.
     pub fn url(&self) -> String {
         format!("postgres://127.0.0.1:{}/postgres", self.port)
     }

@@ -1,11 +1,11 @@
-//! Debian's Postgres, on a free port of the loopback interface.
+//! Debian's Postgres, on a free loopback port.
 //!
-//! Each server has its own data, copied from a template that is created once for each machine. The programs refuse to
-//! run as root; in that case they run as the package's user `postgres`.
+//! Each server has its own data directory, copied from a template that is created once per machine.
+//! Postgres refuses to run as root, so tests that run as root start it as the user `postgres`.
 
 #![expect(
     clippy::panic,
-    reason = "a test that cannot have its server fails, with the reason"
+    reason = "a test must fail, with the reason, if its server cannot be started"
 )]
 
 use std::{
@@ -39,27 +39,29 @@ pub use package::home;
 use package::{as_server_user, children, client, missing, programs, run, server_program};
 pub(super) use package::{path, server_user, temp_folder};
 
-/// How long a server may take to start or end.
+/// How long a server may take to start or stop.
 const PATIENCE: Duration = Duration::from_secs(30);
 
-/// The sessions of clients.
+/// The SQL clauses that select all client sessions except the current one.
 const SESSIONS: &str =
     "FROM pg_stat_activity WHERE backend_type = 'client backend' AND pid <> pg_backend_pid()";
 
 /// Options for starting a server.
 #[derive(Clone)]
 pub struct PostgresOptions {
-    /// The address that it listens on.
+    /// The address to listen on.
     pub address: IpAddr,
     /// Maximum number of connections.
     pub max_connections: u32,
-    /// Additional settings for `postgresql.conf`: name and value.
+    /// Additional `postgresql.conf` settings, as pairs of name and value.
     pub settings: Vec<(&'static str, String)>,
     /// The lines of `pg_hba.conf`. The default trusts all users.
     pub hba: String,
-    /// Whether it is a database cluster of its own. Otherwise it is a copy, and has the identifier of all other copies.
+    /// Whether to run `initdb` for a new database cluster. Otherwise the server is a copy of the
+    /// template, and shares its system identifier with all other copies.
     pub is_new_cluster: bool,
-    /// The server's certificate and key, and the authority of its clients' certificates (PEM).
+    /// Enables TLS. Holds the server's identity and the PEM-encoded CA certificate for verifying
+    /// clients.
     pub tls: Option<(Identity, String)>,
 }
 
@@ -76,7 +78,7 @@ impl Default for PostgresOptions {
     }
 }
 
-/// A running server.
+/// A running Postgres server. It is shut down on drop.
 pub struct PostgresServer {
     folder: TempDir,
     options: PostgresOptions,
@@ -85,10 +87,10 @@ pub struct PostgresServer {
 }
 
 impl PostgresServer {
-    /// Starts a server and waits until it answers.
+    /// Starts a server and waits until it accepts queries.
     ///
     /// # Panics
-    /// If the package is missing, with the command that installs it, or the server does not start.
+    /// If the package is missing or the server fails to start.
     pub fn start(options: PostgresOptions) -> Self {
         let folder = temp_folder();
         let data = folder.path().join("data");
@@ -97,6 +99,7 @@ impl PostgresServer {
         } else {
             template::copy(&data);
         }
+
         let server = Self {
             port: free_port(),
             folder,
@@ -108,12 +111,12 @@ impl PostgresServer {
         server
     }
 
-    /// Its port.
+    /// The port that clients connect to.
     pub fn port(&self) -> u16 {
         self.port
     }
 
-    /// Its address for clients, without user and password.
+    /// The connection URL for clients, without user and password.
     pub fn url(&self) -> String {
         format!("postgres://{}:{}/postgres", self.options.address, self.port)
     }
@@ -121,12 +124,12 @@ impl PostgresServer {
     /// Runs SQL as the superuser and returns the rows as text, with columns separated by `|`.
     ///
     /// # Panics
-    /// If it fails.
+    /// If the SQL fails.
     pub fn sql(&self, sql: &str) -> Vec<String> {
         self.try_sql(sql).unwrap_or_else(|error| panic!("{error}"))
     }
 
-    /// The same, with the error output of `psql` if it fails.
+    /// Like [`Self::sql`], but returns the stderr of `psql` on failure.
     pub fn try_sql(&self, sql: &str) -> Result<Vec<String>, String> {
         let output = client("psql")
             .args(["-h", &self.options.address.to_string()])
@@ -145,21 +148,22 @@ impl PostgresServer {
         if !output.status.success() {
             return Err(String::from_utf8_lossy(&output.stderr).into_owned());
         }
+
         let text = String::from_utf8_lossy(&output.stdout);
         Ok(text.lines().map(str::to_owned).collect())
     }
 
-    /// The server's log.
+    /// The server's log, including the output from before any restart.
     pub fn log(&self) -> String {
         fs::read_to_string(self.folder.path().join("log")).unwrap_or_default()
     }
 
-    /// Pauses all of its processes (SIGSTOP).
+    /// Pauses all of the server's processes (SIGSTOP).
     pub fn pause(&self) {
         self.signal_all(Signal::STOP);
     }
 
-    /// Resumes them (SIGCONT).
+    /// Resumes all of the server's processes (SIGCONT).
     pub fn resume(&self) {
         self.signal_all(Signal::CONT);
     }
@@ -170,13 +174,15 @@ impl PostgresServer {
         self.launch();
     }
 
-    /// Crashes the server.
+    /// Stops the server without a checkpoint (SIGQUIT), so that its next start runs crash recovery.
     pub fn crash(&self) {
         self.end(Signal::QUIT);
     }
 
-    /// Kills one of its processes (SIGKILL), as the kernel does when memory runs out. The server then ends all others
-    /// and recovers from a crash, in which asynchronously committed transactions may be lost.
+    /// Kills the process of one client session (SIGKILL), as the OOM killer would.
+    ///
+    /// The server then terminates its other processes and runs crash recovery, which may lose
+    /// asynchronously committed transactions.
     ///
     /// # Panics
     /// If no client is connected, or the server does not recover.
@@ -185,6 +191,7 @@ impl PostgresServer {
             let sessions = self.sql(&format!("SELECT pid {SESSIONS} LIMIT 1"));
             sessions.first().and_then(|process| process.parse().ok())
         };
+
         // Clients that an earlier fault disconnected may still be reconnecting.
         let found = (0..100).find_map(|_| {
             session().or_else(|| {
@@ -192,12 +199,15 @@ impl PostgresServer {
                 None
             })
         });
-        let process = found.and_then(Pid::from_raw).expect("a client is there");
-        kill_process(process, Signal::KILL).expect("the process is there");
+        let process = found
+            .and_then(Pid::from_raw)
+            .expect("a client is connected");
+
+        kill_process(process, Signal::KILL).expect("the process exists");
         self.until_answered();
     }
 
-    /// Terminates the sessions of all clients, as an administrator may.
+    /// Terminates all client sessions, as an administrator might.
     ///
     /// # Panics
     /// If the server cannot be reached.
@@ -205,10 +215,10 @@ impl PostgresServer {
         self.sql(&format!("SELECT pg_terminate_backend(pid) {SESSIONS}"));
     }
 
-    /// Starts the server's process.
+    /// Starts the server's process and waits until it accepts queries.
     ///
     /// # Panics
-    /// If it does not answer.
+    /// If the server does not respond.
     pub fn launch(&self) {
         let data = self.folder.path().join("data");
         let process = Process::start(
@@ -222,6 +232,7 @@ impl PostgresServer {
             &self.folder.path().join("log"),
         );
         *self.lock() = Some(process);
+
         self.until_answered();
     }
 
@@ -232,7 +243,7 @@ impl PostgresServer {
             assert!(!is_over, "postgres did not start: {}", self.log());
             assert!(
                 start.elapsed() < PATIENCE,
-                "postgres does not answer: {}",
+                "postgres does not respond: {}",
                 self.log()
             );
             thread::sleep(Duration::from_millis(20));
@@ -249,8 +260,9 @@ impl PostgresServer {
             self.options.address, self.port, self.options.max_connections
         );
         for (name, value) in &self.options.settings {
-            writeln!(conf, "{name} = '{value}'").expect("text can be written to");
+            writeln!(conf, "{name} = '{value}'").expect("writing to a String cannot fail");
         }
+
         if let Some(tls) = &self.options.tls {
             let (server, client_authority) = tls;
             self.write("server.crt", &server.certificate);
@@ -260,21 +272,23 @@ impl PostgresServer {
                 "ssl = on\nssl_cert_file = 'server.crt'\nssl_key_file = 'server.key'\nssl_ca_file = 'clients.crt'\n",
             );
         }
+
         fs::write(data.join("postgresql.auto.conf"), conf).expect("the settings can be written");
         fs::write(data.join("pg_hba.conf"), &self.options.hba).expect("the rules can be written");
     }
 
-    /// Writes a file that only the server may read to its data folder.
+    /// Writes a file to the data directory, readable only by the server.
     ///
     /// # Panics
     /// If the file cannot be written.
     pub fn write(&self, name: &str, text: &str) {
         let file = self.folder.path().join("data").join(name);
         fs::write(&file, text).expect("the file can be written");
+
         fs::set_permissions(&file, fs::Permissions::from_mode(0o600))
             .expect("the file belongs to this user");
         if let Some((user, group)) = server_user() {
-            chown(&file, Some(user), Some(group)).expect("root may give files away");
+            chown(&file, Some(user), Some(group)).expect("root can change a file's owner");
         }
     }
 
@@ -283,20 +297,25 @@ impl PostgresServer {
         let Some(main) = self.lock().as_ref().map(Process::id) else {
             return Vec::new();
         };
-        // The main process first, so that it does not start others meanwhile.
+
+        // Signal the main process first, so that it cannot fork new ones in the meantime.
         let mut processes = vec![main];
         processes.extend(children(main));
+
         for process in processes.iter().copied().filter_map(Pid::from_raw) {
-            // It may have ended already.
+            // The process may already have exited.
             kill_process(process, signal).ok();
         }
+
         processes
     }
 
+    /// Sends a signal to the main process, and waits for it to exit.
     fn end(&self, signal: Signal) {
         let Some(process) = self.lock().take() else {
             return;
         };
+
         process.signal(signal);
         let start = Instant::now();
         while !process.has_ended() && start.elapsed() < PATIENCE {
@@ -316,10 +335,10 @@ impl Drop for PostgresServer {
     }
 }
 
-/// The configuration of a backend for this address, as the superuser, without TLS.
+/// Builds a backend configuration that connects to `url` as the superuser, without TLS.
 ///
 /// # Panics
-/// If the address is invalid.
+/// If the URL is invalid.
 pub fn config(url: &str, mode: PostgresMode, scope: &Scope) -> PostgresConfig {
     PostgresConfig {
         endpoint: Endpoint::try_new(url).expect("a valid endpoint"),
@@ -341,7 +360,7 @@ pub fn config(url: &str, mode: PostgresMode, scope: &Scope) -> PostgresConfig {
     }
 }
 
-/// The time since boot.
+/// The current instant on the boot clock.
 pub fn boot_clock() -> pawl_lock::Instant {
     Clock::system().now()
 }

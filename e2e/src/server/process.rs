@@ -1,4 +1,4 @@
-//! Child processes that always end with the test.
+//! Child processes that never outlive the test process.
 
 use std::{
     ffi::{OsStr, OsString},
@@ -19,16 +19,18 @@ use rustix::process::{Pid, Signal, kill_process};
 
 use crate::programs::find;
 
-/// A program and how to get it.
+/// A program that a test runs, with a hint on how to install it.
 #[derive(Clone, Copy, Debug)]
 pub struct Program {
-    /// Its name, for [`find`], or its path.
+    /// The program's path, or a name that [`find`] resolves.
     pub name: &'static str,
-    /// The command that installs it.
+    /// The command to suggest if the program is missing.
     pub install: &'static str,
 }
 
-/// A running program. Dropping it kills it. If the test process ends in any other way, the kernel kills it
+/// A child process that is killed on drop.
+///
+/// If the test process exits without dropping this value, the kernel kills the child
 /// (`PR_SET_PDEATHSIG`).
 #[derive(Debug)]
 pub struct Process {
@@ -37,14 +39,16 @@ pub struct Process {
     log: PathBuf,
 }
 
-/// A command to start, and the channel for the result.
+/// A command to spawn, and the channel that receives the result.
 type Order = (Command, Sender<io::Result<Child>>);
 
 impl Process {
-    /// Starts a program with its output in `log`, as `user` if one is given: some programs refuse to run as root.
+    /// Starts a program and appends its stdout and stderr to `log`.
+    ///
+    /// If `user` is set, the program runs as that user. Some programs refuse to run as root.
     ///
     /// # Panics
-    /// If the program cannot be started, with the command that installs it.
+    /// If the program cannot be started. If it is missing, the message says how to install it.
     pub fn start(
         program: Program,
         arguments: impl IntoIterator<Item = impl AsRef<OsStr>>,
@@ -60,6 +64,7 @@ impl Process {
             .open(log)
             .expect("the log can be written");
         let errors = output.try_clone().expect("a file can be opened twice");
+
         let mut command = Command::new("setpriv");
         if let Some(user) = user {
             command.args(["--reuid", user, "--regid", user, "--init-groups"]);
@@ -72,12 +77,14 @@ impl Process {
             .stdin(Stdio::null())
             .stdout(output)
             .stderr(errors);
+
         let child = spawn(command)
-            .unwrap_or_else(|error| panic!("{} does not start: {error}", program.name));
+            .unwrap_or_else(|error| panic!("{} failed to start: {error}", program.name));
         let pid = i32::try_from(child.id())
             .ok()
             .and_then(Pid::from_raw)
             .expect("a child has an id");
+
         Self {
             child: Mutex::new(child),
             pid,
@@ -85,18 +92,21 @@ impl Process {
         }
     }
 
-    /// Its process id.
+    /// The child's process id.
     pub fn id(&self) -> i32 {
         self.pid.as_raw_nonzero().get()
     }
 
-    /// Sends it a signal. Does nothing if it has ended. Returns after SIGSTOP only when every thread is stopped: on a busy machine
-    /// the others run until the thread that received the signal has a turn.
+    /// Sends a signal to the process. Does nothing if it has exited.
+    ///
+    /// For SIGSTOP, this waits up to about a second for all threads to stop. On a busy machine, the
+    /// other threads keep running until the one that received the signal is scheduled.
     pub fn signal(&self, signal: Signal) {
-        // Only `kill` reaps the child, so the id cannot belong to another process.
+        // The id cannot be reused until `kill` or `has_exited` has reaped the child.
         let _ = kill_process(self.pid, signal);
+
         if signal == Signal::STOP {
-            // A thread that waits for the disk stops later.
+            // A thread that is blocked on disk I/O takes longer to stop.
             for _ in 0..1_000 {
                 if !self.is_running() {
                     break;
@@ -106,7 +116,7 @@ impl Process {
         }
     }
 
-    /// Whether one of its threads is neither stopped nor dead (proc(5), the third field of `stat`).
+    /// Returns whether any thread is neither stopped nor dead (proc(5), the third field of `stat`).
     fn is_running(&self) -> bool {
         let tasks = std::fs::read_dir(format!("/proc/{}/task", self.id()));
         tasks.into_iter().flatten().flatten().any(|task| {
@@ -119,20 +129,20 @@ impl Process {
         })
     }
 
-    /// Kills it (SIGKILL) and waits until it has ended.
+    /// Kills the process (SIGKILL) and waits for it to exit.
     pub fn kill(&self) {
         let mut child = self.child.lock();
         let _ = child.kill();
         let _ = child.wait();
     }
 
-    /// Whether it has ended by itself.
+    /// Returns whether the process has exited.
     pub fn has_ended(&self) -> bool {
         let mut child = self.child.lock();
         !matches!(child.try_wait(), Ok(None))
     }
 
-    /// Its output so far.
+    /// Returns everything that the process has written to its log so far.
     pub fn log(&self) -> String {
         std::fs::read_to_string(&self.log).unwrap_or_default()
     }
@@ -144,24 +154,28 @@ impl Drop for Process {
     }
 }
 
-/// Starts the command in a thread that lives as long as the process. The kernel sends the parent-death signal when the
-/// thread that started the child ends, and a test's thread ends with the test.
+/// Spawns the command from a thread that lives as long as this process.
+///
+/// The kernel sends the parent-death signal when the *thread* that spawned the child exits, and a
+/// test's thread exits when that test finishes.
 fn spawn(command: Command) -> io::Result<Child> {
-    static ORDERS: OnceLock<Mutex<Sender<Order>>> = OnceLock::new();
-    let orders = ORDERS.get_or_init(|| {
-        let (orders, taken) = mpsc::channel::<Order>();
+    static SPAWNER: OnceLock<Mutex<Sender<Order>>> = OnceLock::new();
+
+    let spawner = SPAWNER.get_or_init(|| {
+        let (sender, requests) = mpsc::channel::<Order>();
         thread::spawn(move || {
-            for (mut command, answer) in taken {
-                let _ = answer.send(command.spawn());
+            for (mut command, reply) in requests {
+                let _ = reply.send(command.spawn());
             }
         });
-        Mutex::new(orders)
+        Mutex::new(sender)
     });
-    let (answer, child) = mpsc::channel();
+
+    let (reply, child) = mpsc::channel();
     let gone = |_| io::Error::other("the thread that starts processes is gone");
-    orders
+    spawner
         .lock()
-        .send((command, answer))
+        .send((command, reply))
         .map_err(|_| io::Error::other("the thread that starts processes is gone"))?;
     child.recv().map_err(gone)?
 }

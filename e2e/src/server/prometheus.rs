@@ -16,19 +16,19 @@ const PROGRAM: Program = Program {
     install: "apt-get install prometheus",
 };
 
-/// How long it may take to answer.
+/// How long the server may take to become ready.
 const PATIENCE: Duration = Duration::from_secs(30);
 
 /// A scrape target and the labels of its series.
 #[derive(Debug, Clone)]
 pub struct Target {
-    /// The address of its `/metrics`.
+    /// The address that serves `/metrics`.
     pub address: SocketAddr,
     /// Labels, as service discovery would set them.
     pub labels: Vec<(&'static str, &'static str)>,
 }
 
-/// A Prometheus that scrapes every half second. It ends when it is dropped.
+/// A Prometheus server that scrapes its targets every 500 ms. It is killed on drop.
 #[derive(Debug)]
 pub struct PrometheusServer {
     address: SocketAddr,
@@ -40,10 +40,12 @@ impl PrometheusServer {
     /// Starts a server and waits until it is ready.
     ///
     /// # Panics
-    /// If it does not start.
+    /// If the server fails to start.
     pub async fn start(targets: &[Target]) -> Self {
-        let folder = TempDir::with_prefix("pawl-prometheus-").expect("the folder can be created");
+        let folder =
+            TempDir::with_prefix("pawl-prometheus-").expect("the directory can be created");
         let address = SocketAddr::from(([127, 0, 0, 1], free_port()));
+
         let groups: Vec<Value> = targets
             .iter()
             .map(|target| {
@@ -60,7 +62,8 @@ impl PrometheusServer {
             "scrape_configs": [{"job_name": "pawl", "static_configs": groups}],
         });
         let file = folder.path().join("prometheus.yml");
-        std::fs::write(&file, config.to_string()).expect("the folder can be written");
+        std::fs::write(&file, config.to_string()).expect("the directory is writable");
+
         let process = Process::start(
             PROGRAM,
             [
@@ -80,6 +83,7 @@ impl PrometheusServer {
             process,
             _folder: folder,
         };
+
         let start = Instant::now();
         while !server.is_ready().await {
             assert!(
@@ -89,6 +93,7 @@ impl PrometheusServer {
             );
             sleep(Duration::from_millis(20)).await;
         }
+
         server
     }
 
@@ -101,20 +106,21 @@ impl PrometheusServer {
         connection.send(Method::GET, path, Bytes::new()).await
     }
 
-    /// The current series of an expression.
+    /// Evaluates a PromQL expression as an instant query, and returns the resulting series.
     ///
     /// # Errors
-    /// The error of Prometheus, if it cannot evaluate the expression.
+    /// Returns the server's error message if it cannot evaluate the expression.
     ///
     /// # Panics
-    /// If it does not answer.
+    /// If the server does not respond.
     pub async fn query(&self, expression: &str) -> Result<Vec<Value>, String> {
         let expression = utf8_percent_encode(expression, NON_ALPHANUMERIC);
         let (_, body) = self
             .get(&format!("/api/v1/query?query={expression}"))
             .await
-            .expect("it answers");
-        let answer: Value = serde_json::from_slice(&body).expect("it answers JSON");
+            .expect("the server responds");
+        let answer: Value = serde_json::from_slice(&body).expect("the response is JSON");
+
         match answer["status"].as_str() {
             Some("success") => Ok(answer["data"]["result"]
                 .as_array()

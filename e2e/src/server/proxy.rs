@@ -1,4 +1,4 @@
-//! A TCP proxy with configurable faults.
+//! A TCP proxy that injects faults.
 
 use std::{
     sync::{
@@ -19,30 +19,32 @@ use tokio::{
     time::sleep,
 };
 
-/// How a proxy handles data.
+/// The fault that a [`TcpProxy`] injects.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[repr(u8)]
 pub enum Fault {
-    /// Forwards it.
+    /// Forwards all data.
     None = 0,
-    /// Forwards requests, and closes the connection at the first byte of an answer.
+    /// Forwards requests, and closes the connection at the first byte of a response.
     CutAnswers = 1,
-    /// Forwards requests and discards answers.
+    /// Forwards requests and discards responses.
     SwallowAnswers = 2,
-    /// Discards all data on the connections that exist when the fault is set; new ones work.
+    /// Permanently discards all data on the connections that are open when the fault is set. New
+    /// connections are not affected.
     Stall = 3,
-    /// Delays all data, on new connections too. It arrives once another fault or none is set, as in a network that
-    /// recovers.
+    /// Delays all data, including that of new connections. The data is delivered once the fault is
+    /// cleared or replaced, as when a network recovers.
     HoldAll = 4,
-    /// Delays requests and forwards answers.
+    /// Delays requests and forwards responses.
     HoldRequests = 5,
-    /// Forwards requests and delays answers.
+    /// Forwards requests and delays responses.
     HoldAnswers = 6,
-    /// Delays all data on the connections that exist when the fault is set, until another fault is set; new ones work.
+    /// Delays all data on the connections that are open when the fault is set, until the fault is
+    /// cleared or replaced. New connections are not affected.
     Delay = 7,
 }
 
-/// A proxy in front of a port of the loopback interface. It ends when it is dropped.
+/// A proxy in front of a loopback port. It stops when dropped.
 pub struct Proxy {
     port: u16,
     shared: Arc<Shared>,
@@ -50,16 +52,19 @@ pub struct Proxy {
 }
 
 struct Shared {
+    /// The current [`ProxyFault`], as its discriminant.
     fault: AtomicU8,
-    /// How often [`Fault::Stall`] was set. Connections from before the last time are stalled.
+    /// How often [`ProxyFault::StallExisting`] has been set. A connection is stalled if this count
+    /// has increased since it was opened.
     stalls: AtomicUsize,
-    /// The same for [`Fault::Delay`].
+    /// How often [`ProxyFault::DelayExisting`] has been set. Used like `stall_count`.
     delays: AtomicUsize,
     accepted: AtomicUsize,
+    /// Notified to close all open connections.
     cut: Notify,
     /// Notified when the fault changes.
     changed: Notify,
-    /// Ports in answers and their replacements, in digits.
+    /// The ports to rewrite in responses, each with its replacement, as decimal strings.
     ports: OnceLock<Vec<[String; 2]>>,
 }
 
@@ -72,7 +77,8 @@ impl Proxy {
         let listener = TcpListener::bind(("127.0.0.1", 0))
             .await
             .expect("there is a free port");
-        let port = listener.local_addr().expect("it is bound").port();
+        let port = listener.local_addr().expect("the listener is bound").port();
+
         let shared = Arc::new(Shared {
             fault: AtomicU8::new(Fault::None as u8),
             stalls: AtomicUsize::new(0),
@@ -82,8 +88,10 @@ impl Proxy {
             changed: Notify::new(),
             ports: OnceLock::new(),
         });
+
         let mut tasks = JoinSet::new();
         tasks.spawn(accept(listener, upstream, Arc::clone(&shared)));
+
         Self {
             port,
             shared,
@@ -91,25 +99,28 @@ impl Proxy {
         }
     }
 
-    /// Its port on 127.0.0.1.
+    /// The port on 127.0.0.1 that clients connect to.
     pub fn port(&self) -> u16 {
         self.port
     }
 
-    /// The number of connections that it has accepted so far.
+    /// The number of connections accepted so far.
     pub fn accepted(&self) -> usize {
         self.shared.accepted.load(Ordering::Relaxed)
     }
 
-    /// Replaces ports in answers as text, so that a client which learns the servers' addresses from one of them reaches all of
-    /// them through proxies. Does nothing if it was called before.
+    /// Rewrites port numbers in responses, given pairs of a port and its replacement.
+    ///
+    /// A client that discovers the servers' addresses from one of them then reaches all of them
+    /// through proxies. Only the first call has an effect.
     ///
     /// # Panics
-    /// If a port has another number of digits than its replacement.
+    /// If a port and its replacement differ in their number of digits.
     pub fn rename(&self, ports: impl Iterator<Item = (u16, u16)>) {
         let ports = ports.map(|(port, by)| [port.to_string(), by.to_string()]);
         let ports: Vec<[String; 2]> = ports.collect();
         assert!(ports.iter().all(|[port, by]| port.len() == by.len()));
+
         let _ = self.shared.ports.set(ports);
     }
 
@@ -118,7 +129,8 @@ impl Proxy {
         self.shared.cut.notify_waiters();
     }
 
-    /// Sets the fault.
+    /// Replaces the current fault. [`ProxyFault::StallExisting`] is the exception: it applies in
+    /// addition to the current fault.
     pub fn set(&self, fault: Fault) {
         match fault {
             Fault::Stall => {
@@ -130,6 +142,7 @@ impl Proxy {
             }
             _ => {}
         }
+
         self.shared.fault.store(fault as u8, Ordering::Relaxed);
         self.shared.changed.notify_waiters();
     }
@@ -143,8 +156,9 @@ impl Shared {
         } else {
             Fault::HoldRequests
         };
+
         loop {
-            // Created before the check, so that no change is missed.
+            // Subscribe before checking the fault, so that no change is missed.
             let changed = self.changed.notified();
             let fault = self.fault.load(Ordering::Relaxed);
             if fault != Fault::HoldAll as u8 && fault != one_way as u8 {
@@ -167,28 +181,32 @@ async fn accept(listener: TcpListener, upstream: u16, shared: Arc<Shared>) {
 }
 
 async fn serve(client: TcpStream, server: TcpStream, shared: Arc<Shared>) {
-    // Sends data without delay, like a wire.
+    // Disable Nagle's algorithm, so that the proxy adds no delay of its own.
     for stream in [&client, &server] {
         let _ = stream.set_nodelay(true);
     }
-    let born = (
-        shared.stalls.load(Ordering::Relaxed),
-        shared.delays.load(Ordering::Relaxed),
-    );
+
+    let initial_stalls = shared.stalls.load(Ordering::Relaxed);
+    let initial_delays = shared.delays.load(Ordering::Relaxed);
     let (from_client, to_client) = client.into_split();
     let (from_server, to_server) = server.into_split();
+
     tokio::select! {
-        () = pass(from_client, to_server, &shared, born, false) => {}
-        () = pass(from_server, to_client, &shared, born, true) => {}
+        () = pass(from_client, to_server, &shared, initial_stalls, initial_delays, false) => {}
+        () = pass(from_server, to_client, &shared, initial_stalls, initial_delays, true) => {}
         () = shared.cut.notified() => {}
     }
 }
 
+/// Forwards one direction of a connection, subject to the current fault.
+///
+/// `initial_stalls` and `initial_delays` are the proxy's counts when the connection was opened.
 async fn pass(
     mut from: OwnedReadHalf,
     mut to: OwnedWriteHalf,
     shared: &Shared,
-    born: (usize, usize),
+    initial_stalls: usize,
+    initial_delays: usize,
     are_answers: bool,
 ) {
     let mut buffer = vec![0; 16 * 1024];
@@ -198,15 +216,18 @@ async fn pass(
         if count == 0 || (are_answers && fault == Fault::CutAnswers as u8) {
             return;
         }
-        while shared.delays.load(Ordering::Relaxed) > born.1
+
+        while shared.delays.load(Ordering::Relaxed) > initial_delays
             && shared.fault.load(Ordering::Relaxed) == Fault::Delay as u8
         {
             sleep(Duration::from_millis(5)).await;
         }
-        let is_stalled = shared.stalls.load(Ordering::Relaxed) > born.0;
+
+        let is_stalled = shared.stalls.load(Ordering::Relaxed) > initial_stalls;
         if is_stalled || (are_answers && fault == Fault::SwallowAnswers as u8) {
             continue;
         }
+
         if let (true, Some(ports)) = (are_answers, shared.ports.get()) {
             rename(&mut buffer[..count], ports);
         }
@@ -216,7 +237,7 @@ async fn pass(
     }
 }
 
-/// Replaces each port that is a word of its own.
+/// Replaces each port that appears as a whole word, not as part of a longer number or name.
 fn rename(data: &mut [u8], ports: &[[String; 2]]) {
     let mut at = 0;
     while at < data.len() {

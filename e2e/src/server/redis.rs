@@ -19,7 +19,8 @@ use super::{
     free_port,
 };
 
-/// The server that the tests start: Debian's, or the program that `PAWL_REDIS_SERVER` names, such as a newer Redis or a Valkey.
+/// The server binary: Debian's `redis-server`, unless `PAWL_REDIS_SERVER` names another one, such
+/// as a newer Redis or Valkey.
 pub(super) static PROGRAM: LazyLock<Program> = LazyLock::new(|| Program {
     name: match std::env::var("PAWL_REDIS_SERVER") {
         Ok(program) if !program.is_empty() => program.leak(),
@@ -28,26 +29,27 @@ pub(super) static PROGRAM: LazyLock<Program> = LazyLock::new(|| Program {
     install: "apt-get install redis-server",
 });
 
-/// How long a server may take to answer.
+/// How long a server may take to start responding.
 const PATIENCE: Duration = Duration::from_secs(20);
 
 /// Options for starting a server.
 #[derive(Clone, Default)]
 pub struct RedisOptions {
-    /// Whether it persists its data in an append-only file, synchronized after every command.
+    /// Whether to persist data in an append-only file that is synced after every command.
     pub appendonly: bool,
-    /// TLS on a second port: the authority of client certificates (`None`: no client certificate is required), and the
-    /// server's identity.
+    /// Enables TLS on a second port. Holds the CA certificate for verifying clients (`None` if they
+    /// need no certificate) and the server's identity.
     pub tls: Option<(Option<String>, Identity)>,
-    /// The port of its primary, if it is a replica.
+    /// The port of the primary, if this server is a replica.
     pub replica_of: Option<u16>,
-    /// Additional directives, such as `maxmemory 3mb`, or `user app on >secret ~pawl:* &pawl:* +@all`.
+    /// Additional directives, such as `maxmemory 3mb`, or
+    /// `user app on >secret ~pawl:* &pawl:* +@all`.
     pub directives: Vec<String>,
     /// Additional environment variables, such as `LD_PRELOAD`.
     pub environment: Vec<(&'static str, OsString)>,
 }
 
-/// A Redis server on free ports.
+/// A Redis server on free loopback ports. It is killed on drop.
 pub struct RedisServer {
     options: Arc<RedisOptions>,
     port: u16,
@@ -57,89 +59,93 @@ pub struct RedisServer {
 }
 
 impl RedisServer {
-    /// Starts a server.
+    /// Starts a server and waits until it responds.
     ///
     /// # Panics
-    /// If it does not start.
+    /// If the server fails to start.
     pub fn start(options: RedisOptions) -> Self {
         let options = Arc::new(options);
+
+        // Retry, because another process may bind one of the ports first.
         for _ in 0..5 {
             let server = Self {
                 port: free_port(),
                 tls_port: free_port(),
-                folder: TempDir::with_prefix("pawl-redis-").expect("the folder can be created"),
+                folder: TempDir::with_prefix("pawl-redis-").expect("the directory can be created"),
                 options: Arc::clone(&options),
                 process: Mutex::new(None),
             };
             if server.launch() {
                 return server;
             }
+
             eprintln!(
-                "redis-server ended at once, trying other ports: {}",
+                "redis-server exited immediately, trying other ports: {}",
                 server.log()
             );
         }
-        panic!("redis-server does not start");
+
+        panic!("redis-server failed to start");
     }
 
-    /// Its port on 127.0.0.1 for plain text.
+    /// The plaintext port on 127.0.0.1.
     pub fn port(&self) -> u16 {
         self.port
     }
 
-    /// Its port on 127.0.0.1 for TLS.
+    /// The TLS port on 127.0.0.1.
     pub fn tls_port(&self) -> u16 {
         self.tls_port
     }
 
-    /// Its process id.
+    /// The server's process id.
     ///
     /// # Panics
-    /// If it is not running.
+    /// If the server is not running.
     pub fn id(&self) -> i32 {
-        self.process().as_ref().expect("the server runs").id()
+        self.process().as_ref().expect("the server is running").id()
     }
 
-    /// Its URL for plain text.
+    /// The plaintext URL.
     pub fn url(&self) -> String {
         format!("redis://127.0.0.1:{}", self.port)
     }
 
-    /// Its URL for TLS, with the name `localhost`.
+    /// The TLS URL, with the host name `localhost`.
     pub fn tls_url(&self) -> String {
         format!("rediss://localhost:{}", self.tls_port)
     }
 
-    /// Pauses it (SIGSTOP).
+    /// Pauses the server (SIGSTOP).
     pub fn pause(&self) {
         self.with(|process| process.signal(Signal::STOP));
     }
 
-    /// Resumes it (SIGCONT).
+    /// Resumes the server (SIGCONT).
     pub fn resume(&self) {
         self.with(|process| process.signal(Signal::CONT));
     }
 
-    /// Kills it and waits until it has ended.
+    /// Kills the server and waits for it to exit.
     pub fn kill(&self) {
         drop(self.process().take());
     }
 
-    /// Restarts it after [`RedisServer::kill`], with the same ports and data.
+    /// Restarts the server after [`RedisServer::kill`], with the same ports and data.
     ///
     /// # Panics
-    /// If it does not start.
+    /// If the server fails to start.
     pub fn start_again(&self) {
         assert!(
             self.launch(),
-            "redis-server does not start again: {}",
+            "redis-server failed to restart: {}",
             self.log()
         );
     }
 
-    /// Deletes its persisted data, after [`RedisServer::kill`].
+    /// Deletes the persisted data. Call this after [`RedisServer::kill`].
     pub fn forget(&self) {
-        // The folder does not exist if the server has no append-only file.
+        // The directory does not exist if the server has no append-only file.
         drop(std::fs::remove_dir_all(
             self.folder.path().join("appendonlydir"),
         ));
@@ -154,21 +160,22 @@ impl RedisServer {
             .unwrap_or_else(|error| panic!("{words:?}: {error}"))
     }
 
-    /// Runs a command as the administrator on a new connection.
+    /// Like [`RedisServer::run`], but returns errors instead of panicking.
     ///
     /// # Errors
-    /// Errors of the server and of the connection.
+    /// If the server cannot be reached or returns an error.
     pub fn try_run<T: FromRedisValue>(&self, words: &[&str]) -> RedisResult<T> {
         command(words).query(&mut self.admin()?)
     }
 
-    /// Closes all clients' connections except those of replicas and of the administrator.
+    /// Closes all normal and pub/sub client connections. Replicas stay connected.
     pub fn kill_clients(&self) {
         let _: i64 = self.run(&["CLIENT", "KILL", "TYPE", "normal"]);
         let _: i64 = self.run(&["CLIENT", "KILL", "TYPE", "pubsub"]);
     }
 
-    /// The number of executions of a command since the start or `CONFIG RESETSTAT`, including failed ones.
+    /// How often a command has been called since startup or `CONFIG RESETSTAT`, including failed
+    /// calls.
     pub fn calls(&self, name: &str) -> u64 {
         let stats: String = self.run(&["INFO", "commandstats"]);
         let prefix = format!("cmdstat_{name}:calls=");
@@ -178,7 +185,7 @@ impl RedisServer {
             .map_or(0, |number| number.parse().expect("a number"))
     }
 
-    /// The server's log.
+    /// The server's log, or an empty string if it is not running.
     pub fn log(&self) -> String {
         self.process()
             .as_ref()
@@ -187,7 +194,7 @@ impl RedisServer {
     }
 
     fn with(&self, act: impl FnOnce(&Process)) {
-        act(self.process().as_ref().expect("the server runs"));
+        act(self.process().as_ref().expect("the server is running"));
     }
 
     fn process(&self) -> MutexGuard<'_, Option<Process>> {
@@ -198,23 +205,27 @@ impl RedisServer {
         redis::Client::open(self.url())?.get_connection_with_timeout(Duration::from_secs(5))
     }
 
-    /// Starts the process and waits until it answers. Returns false if it ended.
+    /// Starts the process and waits until it responds. Returns `false` if it exits instead.
     fn launch(&self) -> bool {
         let folder = self.folder.path();
         let config = folder.join("redis.conf");
-        // A Sentinel may have changed it: the server keeps its role when it is started again.
+        // Keep an existing file. A Sentinel may have rewritten it, and the server must keep its
+        // role across a restart.
         if !config.exists() {
             std::fs::write(&config, self.directives().join("\n"))
-                .expect("the folder can be written");
+                .expect("the directory is writable");
         }
+
         let environment = &self.options.environment;
         let process = Process::start(*PROGRAM, [&config], environment, None, &folder.join("log"));
+
         let start = Instant::now();
         loop {
             if process.has_ended() {
                 return false;
             }
-            // An error is sufficient, because a server with a password refuses the command.
+
+            // A server with a password rejects the command, but that also shows that it is up.
             let answer = self
                 .admin()
                 .and_then(|mut admin| command(&["PING"]).query::<String>(&mut admin));
@@ -225,10 +236,11 @@ impl RedisServer {
             }
             assert!(
                 start.elapsed() < PATIENCE,
-                "redis-server does not answer: {}",
+                "redis-server does not respond: {}",
                 process.log()
             );
         }
+
         *self.process() = Some(process);
         true
     }
@@ -242,9 +254,11 @@ impl RedisServer {
             "enable-debug-command yes".to_owned(),
             "repl-diskless-sync-delay 0".to_owned(),
         ];
+
         if self.options.appendonly {
             lines.extend(["appendonly yes", "appendfsync always"].map(str::to_owned));
         }
+
         if let Some((clients, identity)) = &self.options.tls {
             let folder = self.folder.path();
             identity.write(folder, "server");
@@ -253,7 +267,7 @@ impl RedisServer {
                 .clone()
                 .unwrap_or_else(|| Authority::new("nobody").certificate());
             std::fs::write(folder.join("clients.crt"), authority)
-                .expect("the folder can be written");
+                .expect("the directory is writable");
             lines.extend([
                 format!("tls-port {}", self.tls_port),
                 format!("tls-cert-file {}", path("server.crt")),
@@ -265,9 +279,11 @@ impl RedisServer {
                 ),
             ]);
         }
+
         if let Some(primary) = self.options.replica_of {
             lines.push(format!("replicaof 127.0.0.1 {primary}"));
         }
+
         lines.extend(self.options.directives.iter().cloned());
         lines
     }

@@ -1,4 +1,4 @@
-//! Several independent Redis servers.
+//! Independent Redis servers, for Redlock.
 
 use std::{thread::sleep, time::Duration};
 
@@ -6,18 +6,20 @@ use tokio::time::Instant;
 
 use super::redis::{RedisOptions, RedisServer};
 
-/// How long the servers may take until they count.
+/// How long to wait for the servers' uptime to become long enough.
 const PATIENCE: Duration = Duration::from_secs(30);
 
-/// Independent Redis servers.
+/// A set of Redis servers without replication between them.
 pub struct RedisNodes(Vec<RedisServer>);
 
 impl RedisNodes {
-    /// Starts `count` servers. Returns when all have been running for more than two seconds, so that they count for
-    /// ttls of a few hundred milliseconds.
+    /// Starts `count` servers.
+    ///
+    /// Returns once all have been up for more than two seconds. Redlock ignores the votes of
+    /// recently started servers, and this uptime is enough for ttls of a few hundred milliseconds.
     ///
     /// # Panics
-    /// If one does not start.
+    /// If a server fails to start.
     pub fn start(count: usize) -> Self {
         let nodes = Self(
             (0..count)
@@ -28,12 +30,13 @@ impl RedisNodes {
         nodes
     }
 
-    /// Their URLs.
+    /// The plaintext URLs of the servers.
     pub fn urls(&self) -> Vec<String> {
         self.0.iter().map(RedisServer::url).collect()
     }
 
-    /// Kills all of them, restarts them without data, and waits as after the start.
+    /// Kills all servers, restarts them without data, and waits until they are eligible to vote
+    /// again.
     pub fn restart(&self) {
         for node in &self.0 {
             node.kill();
@@ -47,11 +50,14 @@ impl RedisNodes {
     /// Waits until all servers report an uptime of more than two seconds.
     ///
     /// # Panics
-    /// If that takes more than half a minute.
+    /// If that takes more than 30 seconds.
     pub fn wait_until_old(&self) {
         let start = Instant::now();
         while !self.0.iter().all(|node| uptime(node) > 2) {
-            assert!(start.elapsed() < PATIENCE, "the servers do not grow older");
+            assert!(
+                start.elapsed() < PATIENCE,
+                "the servers' uptime does not increase"
+            );
             sleep(Duration::from_millis(50));
         }
     }
@@ -68,7 +74,7 @@ impl std::ops::Deref for RedisNodes {
 /// The uptime that a server reports, in seconds.
 ///
 /// # Panics
-/// If it cannot be reached.
+/// If the server cannot be reached.
 pub fn uptime(node: &RedisServer) -> u64 {
     let info: String = node.run(&["INFO", "server"]);
     info.lines()

@@ -1,4 +1,4 @@
-//! A Redis primary with a replica, watched by three Sentinels.
+//! A Redis primary and its replica, monitored by three Sentinels.
 
 use std::{collections::HashMap, path::Path, sync::Arc, time::Duration};
 
@@ -14,12 +14,18 @@ use super::{
     replication::{Pair, until, until_it_leads},
 };
 
-/// The primary's name in the configuration of the Sentinels.
+/// The name under which the Sentinels monitor the primary.
 pub const PRIMARY: &str = "main";
 
-/// How often Sentinels ask and tell each other, in milliseconds. By default they take up to ten seconds to notice a change. They
-/// promote a replica whose state is younger than five ping periods, and read that once a second during a failover. The other Sentinels
-/// must hear of the promotion within four publish periods. Otherwise they make the new primary a replica again.
+/// Arguments for `SENTINEL DEBUG` that shorten the Sentinels' polling periods, in milliseconds.
+/// With the defaults, they take up to ten seconds to notice a change.
+///
+/// Two rules limit how short the periods can be:
+///
+/// * A replica is only promoted if its state is less than five ping periods old, and that state is
+///   read once a second during a failover.
+/// * The other Sentinels must learn of a promotion within four publish periods. Otherwise they
+///   demote the new primary again.
 const PERIODS: [&str; 10] = [
     "info-period",
     "200",
@@ -36,15 +42,15 @@ const PERIODS: [&str; 10] = [
 /// Options for starting servers and Sentinels.
 #[derive(Clone, Default)]
 pub struct SentinelOptions {
-    /// A primary that is silent for this long is replaced.
+    /// How long a primary may be unresponsive before it is replaced.
     pub down_after: Duration,
-    /// The password of the Sentinels' user `default`.
+    /// The password of the Sentinels' `default` user.
     pub password: Option<&'static str>,
-    /// More directives of the Sentinels, such as users.
+    /// Additional directives for the Sentinels, such as user definitions.
     pub directives: Vec<String>,
-    /// Options of the servers.
+    /// Options for both Redis servers.
     pub servers: RedisOptions,
-    /// The authority of all certificates, if the servers, the Sentinels and their clients use mutual TLS.
+    /// If set, servers, Sentinels and clients use mutual TLS with certificates from this CA.
     pub authority: Option<Arc<Authority>>,
 }
 
@@ -63,10 +69,13 @@ struct Sentinel {
 }
 
 impl SentinelSet {
-    /// Starts all of them. A primary that is silent for `down_after` is replaced. `password` is that of the Sentinels.
+    /// Starts the servers and the Sentinels.
+    ///
+    /// A primary that is unresponsive for `down_after` is replaced. `password` protects the
+    /// Sentinels, not the servers.
     ///
     /// # Panics
-    /// If they do not start or do not find each other.
+    /// If the processes fail to start or to discover each other.
     pub fn start(down_after: Duration, password: Option<&'static str>) -> Self {
         Self::start_with(SentinelOptions {
             down_after,
@@ -75,10 +84,10 @@ impl SentinelSet {
         })
     }
 
-    /// Starts all of them with these options.
+    /// Like [`Self::start`], with further options.
     ///
     /// # Panics
-    /// If they do not start or do not find each other.
+    /// If the processes fail to start or to discover each other.
     pub fn start_with(options: SentinelOptions) -> Self {
         let identity = options.authority.as_ref().map(|authority| {
             let clients = Some(authority.certificate());
@@ -89,6 +98,7 @@ impl SentinelSet {
             servers.tls.clone_from(&identity);
             servers.directives.push("tls-replication yes".to_owned());
         }
+
         let primary = RedisServer::start(servers.clone());
         let watched = match identity {
             Some(_) => primary.tls_port(),
@@ -98,7 +108,8 @@ impl SentinelSet {
             replica_of: Some(watched),
             ..servers
         });
-        let folder = TempDir::with_prefix("pawl-sentinel-").expect("a folder can be made");
+
+        let folder = TempDir::with_prefix("pawl-sentinel-").expect("the directory can be created");
         let identity = identity.map(|(_, identity)| identity);
         let sentinels = (0..3).map(|index| {
             Sentinel::start(&options, identity.as_ref(), watched, folder.path(), index)
@@ -109,12 +120,14 @@ impl SentinelSet {
             password: options.password.unwrap_or_default().to_owned(),
             _folder: folder,
         };
+
         let debug: Vec<&str> = ["SENTINEL", "DEBUG"].into_iter().chain(PERIODS).collect();
         for index in 0..3 {
-            until("a Sentinel answers", || {
+            until("a Sentinel responds", || {
                 set.ask::<String>(index, &debug).is_ok()
             });
         }
+
         until("the Sentinels know each other and the replica", || {
             (0..3).all(|index| {
                 set.known_to(index).is_ok_and(|known| {
@@ -125,56 +138,57 @@ impl SentinelSet {
             })
         });
         set.pair().settled();
+
         set
     }
 
-    /// The state of the primary in the view of a Sentinel.
+    /// The state of the primary, as one Sentinel sees it.
     fn known_to(&self, sentinel: usize) -> RedisResult<HashMap<String, String>> {
         self.ask(sentinel, &["SENTINEL", "MASTER", PRIMARY])
     }
 
-    /// The Sentinels' addresses, host and port.
+    /// The Sentinels' plaintext addresses, as `host:port`.
     pub fn nodes(&self) -> Vec<String> {
         let ports = self.ports().into_iter();
         ports.map(|port| format!("127.0.0.1:{port}")).collect()
     }
 
-    /// The Sentinels' ports.
+    /// The Sentinels' plaintext ports.
     pub fn ports(&self) -> Vec<u16> {
         self.sentinels.iter().map(|node| node.port).collect()
     }
 
-    /// Their addresses for TLS.
+    /// The Sentinels' TLS addresses, as `host:port`.
     pub fn tls_nodes(&self) -> Vec<String> {
         let ports = self.sentinels.iter().map(|node| node.tls_port);
         ports.map(|port| format!("127.0.0.1:{port}")).collect()
     }
 
-    /// Both servers, whichever is the primary now.
+    /// Both servers, regardless of their current roles.
     pub const fn pair(&self) -> Pair<'_> {
         Pair([&self.servers[0], &self.servers[1]])
     }
 
-    /// The server that was the primary at the start.
+    /// The server that started as the primary.
     pub fn first(&self) -> &RedisServer {
         &self.servers[0]
     }
 
-    /// The server that was the replica at the start.
+    /// The server that started as the replica.
     pub fn second(&self) -> &RedisServer {
         &self.servers[1]
     }
 
-    /// The Sentinel with this number, from 0.
+    /// The process of the Sentinel at `index`.
     pub fn sentinel(&self, index: usize) -> &Process {
         &self.sentinels[index].process
     }
 
-    /// Has the Sentinels make the replica the primary, though nothing is wrong, and waits until it is. It has all writes that were
-    /// answered before.
+    /// Forces a failover of the healthy primary, and waits until the replica has been promoted. The
+    /// new primary has every write that was acknowledged before this call.
     ///
     /// # Panics
-    /// If it does not become one in time.
+    /// If the replica is not promoted in time.
     pub fn fail_over(&self) {
         self.pair().settled();
         self.order_failover();
@@ -188,21 +202,23 @@ impl SentinelSet {
         });
     }
 
-    /// Has the Sentinels replace the primary, and denies them to demote it for this time: it still accepts writes.
+    /// Forces a failover, but prevents the Sentinels from demoting the old primary for `duration`.
+    /// It keeps accepting writes during that time.
     ///
     /// # Panics
-    /// If it is not replaced.
+    /// If the primary is not replaced.
     pub fn isolate_primary(&self, time: Duration) {
         let start = Instant::now();
         self.isolate_primary_until(|| start.elapsed() >= time);
     }
 
-    /// The same until `is_over` returns true.
+    /// Like [`Self::isolate_primary`], but lasts until `is_over` returns `true`.
     ///
     /// # Panics
-    /// If the primary is not replaced, or it is not over in time.
+    /// If the primary is not replaced, or `is_over` does not return `true` in time.
     pub fn isolate_primary_until(&self, is_over: impl FnMut() -> bool) {
         let (primary, replica) = self.pair().settled();
+        // Revokes (`-`) or grants (`+`) the commands that Sentinels use to demote a primary.
         let change = |sign: &str| {
             let rights =
                 ["replicaof", "slaveof", "client|kill"].map(|right| format!("{sign}{right}"));
@@ -210,20 +226,23 @@ impl SentinelSet {
             words.extend(rights.iter().map(String::as_str));
             primary.try_run::<String>(&words)
         };
-        change("-").expect("the rights can be denied");
+
+        change("-").expect("the commands can be revoked");
         self.order_failover();
         until_it_leads(replica);
         until("the isolation of the primary is over", is_over);
-        // They may demote it at once, and close this connection before the answer.
+
+        // The Sentinels may demote the server immediately, and close this connection before the
+        // reply arrives.
         drop(change("+"));
         self.pair().settled();
     }
 
-    /// Waits until two Sentinels name the server that was the replica as the primary. The old primary, if it runs, becomes a
-    /// replica some seconds later.
+    /// Waits until two Sentinels report the initial replica as the primary. If the old primary is
+    /// still running, it becomes a replica a few seconds later.
     ///
     /// # Panics
-    /// If it does not become one in time.
+    /// If the replica is not promoted in time.
     pub fn second_leads(&self) {
         let port = self.second().port().to_string();
         until("the replica is the primary", || {
@@ -234,7 +253,7 @@ impl SentinelSet {
         });
     }
 
-    /// Runs a command at a Sentinel.
+    /// Runs a command on one Sentinel.
     fn ask<T: FromRedisValue>(&self, sentinel: usize, words: &[&str]) -> RedisResult<T> {
         let port = self.sentinels[sentinel].port;
         let login = if self.password.is_empty() {
@@ -244,6 +263,7 @@ impl SentinelSet {
         };
         let client = redis::Client::open(format!("redis://{login}127.0.0.1:{port}"))?;
         let mut connection = client.get_connection_with_timeout(Duration::from_secs(5))?;
+
         let mut command = redis::Cmd::new();
         for word in words {
             command.arg(word);
@@ -253,7 +273,7 @@ impl SentinelSet {
 }
 
 impl Sentinel {
-    /// Starts a Sentinel of the primary at the port `watched`.
+    /// Starts a Sentinel that monitors the primary on `primary_port`.
     fn start(
         options: &SentinelOptions,
         identity: Option<&Identity>,
@@ -261,7 +281,9 @@ impl Sentinel {
         folder: &Path,
         index: usize,
     ) -> Self {
-        let (port, tls_port) = (free_port(), free_port());
+        let port = free_port();
+        let tls_port = free_port();
+
         let mut lines = vec![
             format!("port {port}"),
             "bind 127.0.0.1".to_owned(),
@@ -271,7 +293,7 @@ impl Sentinel {
                 "sentinel down-after-milliseconds {PRIMARY} {}",
                 options.down_after.as_millis()
             ),
-            // The next failover begins after twice this time at the earliest.
+            // The next failover can start no earlier than twice this timeout after the last.
             format!("sentinel failover-timeout {PRIMARY} 3000"),
         ];
         if let Some(password) = options.password {
@@ -282,7 +304,7 @@ impl Sentinel {
             let name = format!("sentinel-{index}");
             let clients = folder.join(format!("{name}-clients.crt"));
             identity.write(folder, &name);
-            std::fs::write(&clients, authority.certificate()).expect("the folder can be written");
+            std::fs::write(&clients, authority.certificate()).expect("the directory is writable");
             lines.extend([
                 format!("tls-port {tls_port}"),
                 format!(
@@ -298,8 +320,10 @@ impl Sentinel {
             ]);
         }
         lines.extend(options.directives.iter().cloned());
+
         let config = folder.join(format!("sentinel-{index}.conf"));
-        std::fs::write(&config, lines.join("\n") + "\n").expect("the folder can be written");
+        std::fs::write(&config, lines.join("\n") + "\n").expect("the directory is writable");
+
         let log = folder.join(format!("log-{index}"));
         let arguments = [config.as_os_str(), "--sentinel".as_ref()];
         Self {

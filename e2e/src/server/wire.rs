@@ -1,8 +1,9 @@
-//! A link between this machine and a network namespace that can be cut without notifying either end.
+//! A virtual Ethernet link between this machine and a network namespace. A test can cut the link
+//! without either end being notified.
 
 #![expect(
     clippy::panic,
-    reason = "a test that cannot have its network fails, with the reason"
+    reason = "a test must fail, with the reason, if its network cannot be set up"
 )]
 
 use std::{
@@ -15,16 +16,16 @@ use rustix::process::getuid;
 /// The command that installs missing programs.
 const INSTALL: &str = "apt-get install iproute2";
 
-/// A link with two addresses: the near one on this machine, the far one in a network namespace. It is removed when it
-/// is dropped.
+/// A veth pair with one end on this machine and the other in a new network namespace. Both are
+/// removed on drop.
 pub struct Wire {
     name: String,
-    near: Ipv4Addr,
-    far: Ipv4Addr,
+    host_address: Ipv4Addr,
+    namespace_address: Ipv4Addr,
 }
 
 impl Wire {
-    /// Creates a link.
+    /// Creates the namespace and the link.
     ///
     /// # Panics
     /// If this process is not root, or `ip` is missing.
@@ -33,49 +34,67 @@ impl Wire {
             getuid().is_root(),
             "a network namespace needs root: run this test as root"
         );
+
         let unique: u16 = rand::random();
         let [high, low] = unique.to_be_bytes();
         let wire = Self {
             name: format!("pawl{unique:x}"),
-            // The network for benchmarks, which no real host uses.
-            near: Ipv4Addr::new(198, 18 + (high & 1), low, 4 * (high >> 2) + 1),
-            far: Ipv4Addr::new(198, 18 + (high & 1), low, 4 * (high >> 2) + 2),
+            // A /30 in 198.18.0.0/15, which is reserved for benchmarks, so no real host uses it.
+            host_address: Ipv4Addr::new(198, 18 + (high & 1), low, 4 * (high >> 2) + 1),
+            namespace_address: Ipv4Addr::new(198, 18 + (high & 1), low, 4 * (high >> 2) + 2),
         };
-        let Self { name, near, far } = &wire;
+
+        let Self {
+            name,
+            host_address,
+            namespace_address,
+        } = &wire;
         ip(&format!("netns add {name}"));
         ip(&format!(
             "link add {name} type veth peer name far netns {name}"
         ));
-        ip(&format!("addr add {near}/30 dev {name}"));
+        ip(&format!("addr add {host_address}/30 dev {name}"));
         ip(&format!("link set {name} up"));
-        ip(&format!("-n {name} addr add {far}/30 dev far"));
+        ip(&format!(
+            "-n {name} addr add {namespace_address}/30 dev far"
+        ));
         ip(&format!("-n {name} link set far up"));
+
         wire
     }
 
-    /// The address on this machine.
+    /// The address of this machine's end of the link.
     pub fn near(&self) -> IpAddr {
-        IpAddr::V4(self.near)
+        IpAddr::V4(self.host_address)
     }
 
-    /// The arguments of `ip` that run a program in the network namespace.
+    /// The arguments that make `ip` run `program` in the network namespace.
     pub fn far<'a>(&'a self, program: &'a str) -> [&'a str; 4] {
         ["netns", "exec", &self.name, program]
     }
 
-    /// Sends every packet, in both directions, to an address that does not exist.
+    /// Cuts the link by sending all packets, in both directions, to a MAC address that does not
+    /// exist.
     pub fn cut(&self) {
         let nobody = "lladdr 02:00:00:00:00:99 nud permanent";
-        let Self { name, near, far } = self;
-        ip(&format!("neigh replace {far} {nobody} dev {name}"));
-        ip(&format!("-n {name} neigh replace {near} {nobody} dev far"));
+        let Self {
+            name,
+            host_address,
+            namespace_address,
+        } = self;
+        ip(&format!(
+            "neigh replace {namespace_address} {nobody} dev {name}"
+        ));
+        ip(&format!(
+            "-n {name} neigh replace {host_address} {nobody} dev far"
+        ));
     }
 }
 
 impl Drop for Wire {
     fn drop(&mut self) {
         let Self { name, .. } = self;
-        // Also runs after a failed test, when parts may be missing already.
+        // Ignore errors: after a failed test, the link or the namespace may already be gone.
         for command in [format!("link del {name}"), format!("netns del {name}")] {
             drop(Command::new("ip").args(command.split(' ')).output());
         }

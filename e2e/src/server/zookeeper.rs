@@ -1,4 +1,4 @@
-//! ZooKeeper servers: one alone, or an ensemble.
+//! ZooKeeper servers, standalone or in an ensemble.
 
 use std::{
     cell::Cell,
@@ -23,41 +23,47 @@ const PROGRAM: Program = Program {
     name: "java",
     install: "apt-get install zookeeper",
 };
-/// Debian's server. Its manifest names the other archives that it needs.
+
+/// Debian's server JAR. Its manifest lists the other JARs that it needs.
 const ARCHIVE: &str = "/usr/share/java/zookeeper.jar";
-/// The environment variable with the class path of another server, such as `/folder/*`.
+
+/// The environment variable that overrides the class path to test another server version, for
+/// example `/opt/zookeeper/lib/*`.
 const CLASS_PATH: &str = "PAWL_ZOOKEEPER_CLASS_PATH";
-/// How long a server may take to answer.
+
+/// How long a server may take to start serving clients.
 const PATIENCE: Duration = Duration::from_secs(50);
 
-/// A ZooKeeper server on a port of its own. Its shortest session timeout is two ticks, its longest one 20.
+/// A ZooKeeper server on a free loopback port. It allows session timeouts from 2 to 20 ticks.
 pub struct ZookeeperServer {
     port: u16,
     folder: TempDir,
-    /// Its certificates, which it reads for each connection.
+    /// The directory with the certificates, which the server reads for each connection.
     certificates: Option<TempDir>,
     process: Mutex<Option<Process>>,
 }
 
 impl ZookeeperServer {
-    /// Starts a standalone server with this tick.
+    /// Starts a standalone server with `tick` as its `tickTime`.
     ///
     /// # Panics
-    /// If it does not start.
+    /// If the server fails to start.
     pub fn start(tick: Duration) -> Self {
         Self::start_with(tick, Vec::new)
     }
 
-    /// Starts a standalone server that also serves TLS, with this identity, to clients that show a certificate of this authority.
-    /// Returns the port for them.
+    /// Starts a standalone server that also has a TLS port, and returns it with that port.
+    ///
+    /// The server presents `identity`, and requires client certificates issued by the CA whose
+    /// PEM-encoded certificate is `authority`.
     ///
     /// # Panics
-    /// If it does not start.
+    /// If the server fails to start.
     pub fn start_with_tls(tick: Duration, identity: &Identity, authority: &str) -> (Self, u16) {
-        let folder = TempDir::with_prefix("pawl-zookeeper-").expect("the folder can be created");
+        let folder = TempDir::with_prefix("pawl-zookeeper-").expect("the directory can be created");
         let file = |name: &str, text: &str| {
             let path = folder.path().join(name);
-            std::fs::write(&path, text).expect("the folder can be written");
+            std::fs::write(&path, text).expect("the directory is writable");
             path.display().to_string()
         };
         let own = file(
@@ -65,6 +71,7 @@ impl ZookeeperServer {
             &format!("{}{}", identity.certificate, identity.key),
         );
         let trusted = file("trusted.pem", authority);
+
         let port = Cell::new(0);
         let mut server = Self::start_with(tick, || {
             port.set(free_port());
@@ -77,10 +84,12 @@ impl ZookeeperServer {
             ]
         });
         server.certificates = Some(folder);
+
         (server, port.get())
     }
 
-    /// Starts one with further lines of its configuration, which are made anew for each attempt.
+    /// Starts a standalone server with extra configuration lines. They are regenerated for each
+    /// attempt, so that a retry can use new ports.
     fn start_with(tick: Duration, lines: impl Fn() -> Vec<String>) -> Self {
         for _ in 0..5 {
             let server = Self::new(tick, &lines());
@@ -88,27 +97,31 @@ impl ZookeeperServer {
             if server.wait() {
                 return server;
             }
+
             eprintln!(
-                "ZooKeeper ended at once, trying another port: {}",
+                "ZooKeeper exited immediately, trying another port: {}",
                 server.log()
             );
         }
-        panic!("ZooKeeper does not start");
+
+        panic!("ZooKeeper failed to start");
     }
 
-    /// A server that is not started yet, with further lines of its configuration.
+    /// Configures a server without starting it.
     fn new(tick: Duration, more: &[String]) -> Self {
         assert!(
             std::env::var_os(CLASS_PATH).is_some() || Path::new(ARCHIVE).exists(),
-            "ZooKeeper is not installed: apt-get install {}",
+            "ZooKeeper is not installed: {}",
             PROGRAM.install
         );
+
         let server = Self {
             port: free_port(),
-            folder: TempDir::with_prefix("pawl-zookeeper-").expect("the folder can be created"),
+            folder: TempDir::with_prefix("pawl-zookeeper-").expect("the directory can be created"),
             certificates: None,
             process: Mutex::new(None),
         };
+
         let folder = server.folder.path().display();
         let lines = [
             format!("tickTime={}", tick.as_millis()),
@@ -116,46 +129,48 @@ impl ZookeeperServer {
             format!("clientPort={}", server.port),
             "clientPortAddress=127.0.0.1".to_owned(),
             "admin.enableServer=false".to_owned(),
-            // Each sidecar of a test is a separate client with the same address.
+            // All sidecars of a test connect from the same address, so lift the per-address limit.
             "maxClientCnxns=0".to_owned(),
         ];
         let config = [&lines, more].concat().join("\n");
         std::fs::write(server.folder.path().join("zoo.cfg"), config)
             .expect("the configuration can be written");
+
         server
     }
 
-    /// Its port on 127.0.0.1.
+    /// The port on 127.0.0.1 that clients connect to.
     pub fn port(&self) -> u16 {
         self.port
     }
 
-    /// Stops its process (SIGSTOP).
+    /// Pauses the server (SIGSTOP).
     pub fn pause(&self) {
         self.signal(Signal::STOP);
     }
 
-    /// Continues its process (SIGCONT).
+    /// Resumes the server (SIGCONT).
     pub fn resume(&self) {
         self.signal(Signal::CONT);
     }
 
-    /// Kills it.
+    /// Kills the server (SIGKILL).
     pub fn kill(&self) {
         drop(self.process.lock().take());
     }
 
-    /// Kills it and starts it again on the same port and data.
+    /// Kills the server and restarts it with its data, on the same port.
     ///
     /// # Panics
-    /// If it does not start.
+    /// If the server fails to start.
     pub fn crash_and_restart(&self) {
         self.kill();
         self.launch();
-        assert!(self.wait(), "it does not start again: {}", self.log());
+        assert!(self.wait(), "ZooKeeper failed to restart: {}", self.log());
     }
 
-    /// Copies its data to this folder, or back from there, while it is down.
+    /// Backs up the server's data to `dir`, or restores it from there if `is_restore` is set. The
+    /// server must be down.
     ///
     /// # Panics
     /// If a file cannot be copied.
@@ -166,11 +181,13 @@ impl ZookeeperServer {
         } else {
             (data.as_path(), folder)
         };
+
         let _ = std::fs::remove_dir_all(to);
         copy(from, to).expect("the data can be copied");
     }
 
-    /// Runs a command of ZooKeeper's own client, which `zkCli.sh` starts, such as `ls -R /pawl`, and returns its output.
+    /// Runs a command such as `ls -R /pawl` in ZooKeeper's own client (the one behind `zkCli.sh`),
+    /// and returns its output.
     ///
     /// # Panics
     /// If the client cannot be started.
@@ -180,33 +197,33 @@ impl ZookeeperServer {
             .args(["-XX:TieredStopAtLevel=1", "-cp", &class_path()])
             .args(["org.apache.zookeeper.ZooKeeperMain", "-server", &server])
             .args(command)
-            .output();
-        let output = output.expect("ZooKeeper's client starts");
+            .output()
+            .expect("ZooKeeper's client starts");
         String::from_utf8_lossy(&output.stdout).into_owned()
     }
 
-    /// The number of its nodes.
+    /// The number of znodes.
     ///
     /// # Panics
-    /// If it does not answer.
+    /// If the server does not respond.
     pub fn nodes(&self) -> usize {
         self.count("Node count: ")
     }
 
-    /// The number of requests that it has received.
+    /// The number of requests that the server has received.
     ///
     /// # Panics
-    /// If it does not answer.
+    /// If the server does not respond.
     pub fn received(&self) -> usize {
         self.count("Received: ")
     }
 
-    /// The number of its last transaction.
+    /// The id of the last transaction (zxid), which increases with every write.
     ///
     /// # Panics
-    /// If it does not answer.
+    /// If the server does not respond.
     pub fn writes(&self) -> u64 {
-        let status = self.status().expect("it answers");
+        let status = self.status().expect("the server responds");
         let zxid = status
             .lines()
             .find_map(|line| line.strip_prefix("Zxid: 0x"));
@@ -214,27 +231,29 @@ impl ZookeeperServer {
             .expect(&status)
     }
 
+    /// Parses the number that follows `label` in the server's status.
     fn count(&self, name: &str) -> usize {
-        let status = self.status().expect("it answers");
+        let status = self.status().expect("the server responds");
         let count = status.lines().find_map(|line| line.strip_prefix(name));
         count.and_then(|count| count.parse().ok()).expect(&status)
     }
 
-    /// Its output so far.
+    /// The server's log, including the output from before any restart.
     pub fn log(&self) -> String {
         std::fs::read_to_string(self.folder.path().join("log")).unwrap_or_default()
     }
 
-    /// Starts the process.
+    /// Starts the process without waiting for it.
     fn launch(&self) {
         let arguments = [
             "-Xmx128m",
             "-XX:+UseSerialGC",
             "-XX:TieredStopAtLevel=1",
             "-XX:-UsePerfData",
-            // The tests kill processes, not machines, and written data survives the end of a process without an fsync.
+            // The tests kill processes, not machines, and written data survives a process crash
+            // without fsync.
             "-Dzookeeper.forceSync=no",
-            // How often it deletes containers that are empty.
+            // How often empty container znodes are deleted.
             "-Dznode.container.checkIntervalMs=1000",
             "-cp",
             &class_path(),
@@ -242,6 +261,7 @@ impl ZookeeperServer {
         ]
         .map(str::to_owned);
         let config = self.folder.path().join("zoo.cfg").display().to_string();
+
         let process = Process::start(
             PROGRAM,
             arguments.into_iter().chain([config]),
@@ -252,7 +272,7 @@ impl ZookeeperServer {
         *self.process.lock() = Some(process);
     }
 
-    /// Waits until it serves clients. Returns false if it ends instead.
+    /// Waits until the server serves clients. Returns `false` if it exits instead.
     fn wait(&self) -> bool {
         let start = Instant::now();
         while self.mode().is_none() {
@@ -261,7 +281,7 @@ impl ZookeeperServer {
             }
             assert!(
                 start.elapsed() < PATIENCE,
-                "ZooKeeper does not answer: {}",
+                "ZooKeeper does not respond: {}",
                 self.log()
             );
             sleep(Duration::from_millis(30));
@@ -269,18 +289,20 @@ impl ZookeeperServer {
         true
     }
 
-    /// Its role: `standalone`, `leader` or `follower`. `None` if it does not serve clients.
+    /// The server's role (`standalone`, `leader` or `follower`), or `None` if it is not serving
+    /// clients.
     fn mode(&self) -> Option<String> {
         let status = self.status().ok()?;
         let mode = status.lines().find_map(|line| line.strip_prefix("Mode: "));
         mode.map(str::to_owned)
     }
 
-    /// The answer to the command `srvr`.
+    /// Sends the four-letter command `srvr`, and returns the response.
     fn status(&self) -> std::io::Result<String> {
         let mut stream = TcpStream::connect(("127.0.0.1", self.port))?;
         stream.set_read_timeout(Some(Duration::from_secs(5)))?;
         stream.write_all(b"srvr")?;
+
         let mut answer = String::new();
         stream.read_to_string(&mut answer)?;
         Ok(answer)
@@ -294,7 +316,7 @@ impl ZookeeperServer {
 }
 
 fn class_path() -> String {
-    // TLS needs an archive that the manifest forgets.
+    // TLS needs a JAR that is missing from Debian's manifest.
     let debian = || format!("{ARCHIVE}:/usr/share/java/netty-codec.jar");
     std::env::var(CLASS_PATH).unwrap_or_else(|_| debian())
 }

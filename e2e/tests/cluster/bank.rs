@@ -1,5 +1,5 @@
-//! Tests of the demo's chart: the bank loses money without a lock and keeps it with Pawl, under load and while it is
-//! scaled.
+//! Tests of the demo chart. Under load, the bank loses money without a lock and keeps it with Pawl,
+//! even while it is being scaled.
 
 use std::thread;
 
@@ -15,16 +15,19 @@ use super::{
 
 pub(super) const NAMESPACE: &str = "bank";
 
-/// The tags of the images, which look like numbers and must be passed as strings.
+/// The image tags. They look like numbers, so they must be passed to Helm as strings.
 const TAGS: &str = "postgres.image.tag=1,redis.image.tag=1,etcd.image.tag=1,zookeeper.image.tag=1";
 
+/// Returns the chart values for a bank under load, in the format of `helm --set`.
 fn values(mode: &str, replicas: u32) -> String {
     let image = |name: &str| {
         let (repository, _) = name.rsplit_once(':').unwrap();
         repository.to_owned()
     };
     let [postgres, redis, etcd, zookeeper] = [POSTGRES, REDIS, ETCD, ZOOKEEPER].map(image);
-    // Without a lock, deductions must overlap to lose money. With a lock, they must not exceed its throughput.
+
+    // Without a lock, the rate must be high enough for deductions to overlap. With a lock, it must
+    // not exceed the lock's throughput.
     let rate = if mode == "none" { 100 } else { 20 };
     format!(
         "bank.lockMode={mode},bank.replicas={replicas},load.enabled=true,load.rate={rate},\
@@ -34,7 +37,7 @@ fn values(mode: &str, replicas: u32) -> String {
     )
 }
 
-/// Installs the bank with its database and continuous deductions.
+/// Installs the bank with its database and a load generator that sends deductions continuously.
 pub(super) fn install(kube: &Kube, mode: &str, replicas: u32) {
     let chart = folder("pawl-demo");
     kube.release(
@@ -46,36 +49,41 @@ pub(super) fn install(kube: &Kube, mode: &str, replicas: u32) {
     );
 }
 
-/// Uninstalls the bank and waits for its pods to end, because the next installation could otherwise use the old
-/// database.
+/// Uninstalls the bank and waits until its pods are gone. Otherwise the next installation could
+/// connect to the old database.
 pub(super) fn uninstall(kube: &Kube) {
     kube.helm(&["uninstall", "pawl-demo", "--namespace", NAMESPACE, "--wait"])
         .unwrap();
-    kube.until("its pods are gone", PATIENCE, || {
+    kube.until("the bank's pods are gone", PATIENCE, || {
         let pods = kube.run(&["get", "pods", "-n", NAMESPACE, "-o", "name"]);
         pods.trim().is_empty().then_some(())
     });
 }
 
-/// The value of one of the bank's metrics.
+/// Returns the value of one of the bank's metrics, summed over all its series.
 pub(super) fn metric(kube: &Kube, name: &str) -> Option<f64> {
     metric_in(kube, NAMESPACE, name)
 }
 
 fn metric_in(kube: &Kube, namespace: &str, name: &str) -> Option<f64> {
     let text = kube.proxy(namespace, "pawl-demo:http/metrics")?;
-    let values = text.lines().filter(|line| line.starts_with(name));
-    let numbers = values.filter_map(|line| line.rsplit_once(' ')?.1.parse::<f64>().ok());
-    Some(numbers.sum())
+    let sum = text
+        .lines()
+        .filter(|line| line.starts_with(name))
+        .filter_map(|line| line.rsplit_once(' ')?.1.parse::<f64>().ok())
+        .sum::<f64>();
+    Some(sum)
 }
 
 pub(super) fn money_is_lost_without_a_lock(kube: &Kube) {
     monitoring::install(kube);
     install(kube, "none", 3);
+
     let lost = kube.until("an update is lost", PATIENCE, || {
         metric(kube, "bank_lost_updates_total").filter(|lost| *lost > 0.0)
     });
     println!("{lost} updates were lost without a lock");
+
     monitoring::until(
         kube,
         "max(bank_lost_updates_total{namespace=\"bank\"})",
@@ -86,12 +94,14 @@ pub(super) fn money_is_lost_without_a_lock(kube: &Kube) {
         "max(bank_balance{namespace=\"bank\"}) - max(bank_expected_balance{namespace=\"bank\"})",
         |too_much| too_much > 0.5,
     );
+
     uninstall(kube);
 }
 
 pub(super) fn nothing_is_lost_while_scaled_one_five_two(kube: &Kube) {
     monitoring::install(kube);
     install(kube, "sidecar", 1);
+
     kube.helm(&[
         "test",
         "pawl-demo",
@@ -101,10 +111,13 @@ pub(super) fn nothing_is_lost_while_scaled_one_five_two(kube: &Kube) {
         "2m",
     ])
     .unwrap_or_else(|error| panic!("helm test: {error}"));
+
     let values = "serviceMonitor.enabled=true";
     let found = monitoring::monitored(kube, "pawl-demo", values, "bank_balance");
-    assert_eq!(found, 1, "the monitor finds the Service of the bank");
-    // Read from the shared store, so any replica may answer.
+    assert_eq!(found, 1, "the monitor finds the bank's Service");
+
+    // The bank reads this metric from the shared store, so it does not matter which replica
+    // responds.
     let expected = || metric(kube, "bank_expected_balance");
     for replicas in ["1", "5", "2"] {
         kube.run(&[
@@ -123,29 +136,35 @@ pub(super) fn nothing_is_lost_while_scaled_one_five_two(kube: &Kube) {
             "deployment/pawl-demo",
             "--timeout=120s",
         ]);
-        let before = kube.until("the bank answers", PATIENCE, expected);
-        kube.until("deductions go on", PATIENCE, || {
+
+        let before = kube.until("the bank responds", PATIENCE, expected);
+        kube.until("deductions continue", PATIENCE, || {
             expected().filter(|now| (now - before).abs() > 0.5)
         });
-        let lost = kube.until("the bank answers", PATIENCE, || {
+        let lost = kube.until("the bank responds", PATIENCE, || {
             metric(kube, "bank_lost_updates_total")
         });
         assert!(
             lost.abs() < 0.5,
             "{lost} updates were lost with {replicas} replicas"
         );
+
         let there: f64 = replicas.parse().unwrap();
         let sidecars = "sum(up{job=\"sidecars\",namespace=\"bank\"})";
         monitoring::until(kube, sidecars, |found| (found - there).abs() < 0.5);
     }
+
     let granted = "sum(rate(pawl_lock_acquires_total{namespace=\"bank\",result=\"granted\"}[15s]))";
     let rate = monitoring::until(kube, granted, |rate| rate > 1.0);
     let lost = "max(bank_lost_updates_total{namespace=\"bank\"})";
     monitoring::until(kube, lost, |lost| lost.abs() < 0.5);
-    let balance = kube.until("the books", PATIENCE, || metric(kube, "bank_balance"));
+    let balance = kube.until("the bank responds", PATIENCE, || {
+        metric(kube, "bank_balance")
+    });
     println!(
-        "nothing lost while scaled 1, 5, 2, at {rate:.0} locks a second; the balance is {balance}"
+        "nothing lost while scaling to 1, 5 and 2 replicas, at {rate:.0} locks a second; the balance is {balance}"
     );
+
     kube.until("no alert fires", PATIENCE, || {
         monitoring::firing(kube, "namespace=\"bank\"")
             .is_empty()
@@ -156,10 +175,12 @@ pub(super) fn nothing_is_lost_while_scaled_one_five_two(kube: &Kube) {
         let pods = &policy["items"][0]["status"]["pods"];
         (pods["bound"] == 2 && pods["current"] == 2).then_some(())
     });
+
     uninstall(kube);
 }
 
-/// The same bank with each backend, side by side, and no lost money. `postgres-advisory` is tested by the scaled one.
+/// Runs one bank for each backend in parallel, and checks that none loses money. The scaling test
+/// covers `postgres-advisory`.
 pub(super) fn nothing_is_lost_with_any_backend(kube: &Kube) {
     let backends = [
         "postgres-row",
@@ -182,19 +203,23 @@ fn nothing_is_lost_with(kube: &Kube, backend: &str) {
     let chart = folder("pawl-demo");
     let values = format!("{},policy.backend={backend}", values("sidecar", 2));
     kube.release("pawl-demo", &chart, namespace, &values, TAGS);
+
     let metric = |name: &str| metric_in(kube, namespace, name);
-    // A Redlock node counts only once it has been running for longer than the longest ttl. The balance rises first, when the
-    // load opens its account.
+    // Wait until the balance has fallen well below its peak. It rises first, when the load
+    // generator opens its account. With Redlock the first deduction takes a while, because a node
+    // may vote only after it has been up for longer than the longest ttl.
     let mut highest = 0.0_f64;
-    let now = kube.until("deductions run", PATIENCE, || {
+    let now = kube.until("deductions succeed", PATIENCE, || {
         let now = metric("bank_expected_balance")?;
         highest = highest.max(now);
         Some(now).filter(|now| *now < highest - 30.0)
     });
-    let lost = kube.until("the bank answers", PATIENCE, || {
+
+    let lost = kube.until("the bank responds", PATIENCE, || {
         metric("bank_lost_updates_total")
     });
     println!("{backend}: {} deductions, {lost} lost", highest - now);
     assert!(lost.abs() < 0.5, "{backend}: {lost} updates were lost");
+
     kube.run(&["delete", "namespace", namespace, "--wait=false"]);
 }

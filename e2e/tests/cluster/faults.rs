@@ -1,4 +1,4 @@
-//! Tests of locks while the operator is down (O1, O3) or paused (O2), and while the API server is down (K1).
+//! Tests of locks while the operator is down or paused, and while the API server is down.
 
 use std::{fs, thread::sleep, time::Duration};
 
@@ -15,12 +15,14 @@ use super::{
     monitoring,
 };
 
-/// K1: leases in the API server are lost in time, and leases of another backend are not affected.
+/// While the API server is paused, the owner of a lock that is stored there learns of the loss
+/// within the ttl. Locks on another backend are not affected.
 pub(super) fn the_api_server_is_gone_for_longer_than_a_lease(kube: &Kube) {
     let Some(cluster) = kube.own() else {
-        println!("does not apply: the API server of this cluster is not ours to stop");
+        println!("skipped: the API server of an external cluster must not be paused");
         return;
     };
+
     let namespace = "gone";
     kube.namespace(namespace);
     may_use_leases(kube, namespace);
@@ -29,6 +31,7 @@ pub(super) fn the_api_server_is_gone_for_longer_than_a_lease(kube: &Kube) {
     kube.apply(namespace, &policy("local", "{memory: {}}", ""));
     kube.apply(namespace, &pod("app", "'leases,local'", ""));
     kube.ready(namespace, "app");
+
     let first = granted(kube, namespace, "app", "leases/probe", &json!({}));
     hold(
         kube,
@@ -37,15 +40,19 @@ pub(super) fn the_api_server_is_gone_for_longer_than_a_lease(kube: &Kube) {
         "leases/key",
         &json!({"renew": "auto"}),
     );
+
+    // Keep acquiring locks from the memory backend in the background.
     let others = r#"for n in {1..80}; do
 code=$(curl -sS -m 3 -o /dev/null -w '%{http_code}' -X POST $PAWL_URL/v1/locks/local/key-$n)
 echo "$EPOCHREALTIME local $code"; sleep 0.4; done >/proc/1/fd/1 2>&1 </dev/null &"#;
     kube.exec(namespace, "app", others).unwrap();
+
     let server = component(&cluster, "kube-apiserver").unwrap();
     processes::signal(server, Signal::STOP);
     sleep(Duration::from_secs(20));
     processes::signal(server, Signal::CONT);
-    let log = kube.until("the API server answers", PATIENCE, || {
+
+    let log = kube.until("the API server responds", PATIENCE, || {
         kube.ask(&["logs", "-n", namespace, "app", "-c", "app"], "")
             .ok()
     });
@@ -55,6 +62,7 @@ echo "$EPOCHREALTIME local $code"; sleep 0.4; done >/proc/1/fd/1 2>&1 </dev/null
             .map(|line| line.split_once(' ').unwrap().0.parse().unwrap())
             .collect()
     };
+
     let lost = times("leases/key event: lost");
     assert_eq!(lost.len(), 1, "{log}");
     let good = [
@@ -64,14 +72,15 @@ echo "$EPOCHREALTIME local $code"; sleep 0.4; done >/proc/1/fd/1 2>&1 </dev/null
     .concat();
     let last_good = good.into_iter().fold(0.0, f64::max);
     let after = lost[0] - last_good;
-    // The deadline counts from before the request and is a hundredth earlier. The limit includes the time until the pod
-    // has read the event.
+    // The deadline counts from before the request was sent, and is 1 % short of the ttl. The limit
+    // also allows for the time that the pod takes to read the event.
     let limit = 10.5;
     assert!(
         after < limit,
-        "told {after:.1} s after the last renewal:\n{log}"
+        "the loss was reported {after:.1} s after the last renewal:\n{log}"
     );
     assert!(times("leases/key event: uncertain").len() == 1, "{log}");
+
     let cycles = times("local 200");
     assert_eq!(cycles.len(), times(" local ").len(), "{log}");
     let slowest = cycles
@@ -83,6 +92,7 @@ echo "$EPOCHREALTIME local $code"; sleep 0.4; done >/proc/1/fd/1 2>&1 </dev/null
         "the lease was lost {after:.1} s after its last renewal; the other backend served {} locks meanwhile, {slowest:.1} s apart at most",
         cycles.len()
     );
+
     let next = granted(
         kube,
         namespace,
@@ -91,10 +101,12 @@ echo "$EPOCHREALTIME local $code"; sleep 0.4; done >/proc/1/fd/1 2>&1 </dev/null
         &json!({"wait": "10s"}),
     );
     assert!(next > first, "{next} after {first}");
+
     kube.run(&["delete", "namespace", namespace, "--wait=false"]);
 }
 
-/// The name of the leader's pod.
+/// Returns the holder identity in the leader's Lease, which starts with the name of the leader's
+/// pod.
 fn leader(kube: &Kube) -> String {
     let lease = kube.get(&["lease", "-n", install::NAMESPACE, "pawl-operator"]);
     lease["spec"]["holderIdentity"]
@@ -103,7 +115,7 @@ fn leader(kube: &Kube) -> String {
         .to_owned()
 }
 
-/// The process id of a pod's operator on this machine.
+/// Finds the process id, on this machine, of the operator that runs in a pod.
 fn process_of(pod: &str) -> i32 {
     let name = format!("HOSTNAME={pod}");
     let processes = fs::read_dir("/proc").unwrap().flatten();
@@ -119,24 +131,27 @@ fn process_of(pod: &str) -> i32 {
     found.unwrap_or_else(|| panic!("no process in {pod}"))
 }
 
-/// O2: another replica takes over when the leader was paused for longer than its Lease, and the old leader writes
-/// nothing when it resumes.
+/// Another replica takes over when the leader is paused for longer than its Lease lasts. The former
+/// leader writes nothing when it resumes.
 pub(super) fn a_leader_that_stood_still_writes_nothing(kube: &Kube) {
     if kube.own().is_none() {
-        println!("does not apply: the processes of this cluster are not ours to stop");
+        println!("skipped: the processes of an external cluster must not be paused");
         return;
     }
+
     monitoring::install(kube);
     let namespace = "still";
     kube.namespace(namespace);
     kube.apply(namespace, &policy("local", "{memory: {}}", ""));
     let told = |generation: u64| {
-        kube.until("the status tells of it", PATIENCE, || {
+        kube.until("the status is up to date", PATIENCE, || {
             let policy = kube.get(&["lockpolicy", "-n", namespace, "local"]);
             (policy["status"]["observedGeneration"] == generation).then_some(policy)
         })
     };
     told(1);
+
+    // Pause the leader, so that only its successor can update the status of the changed policy.
     let first = leader(kube);
     let pod = first.split(['_', '/']).next().unwrap();
     let process = process_of(pod);
@@ -148,6 +163,8 @@ pub(super) fn a_leader_that_stood_still_writes_nothing(kube: &Kube) {
     let policy = told(2);
     let second = leader(kube);
     assert_ne!(first, second);
+
+    // Resume the former leader, and give it time to write.
     processes::signal(process, Signal::CONT);
     sleep(Duration::from_secs(5));
     assert_eq!(leader(kube), second);
@@ -156,6 +173,7 @@ pub(super) fn a_leader_that_stood_still_writes_nothing(kube: &Kube) {
         now["metadata"]["resourceVersion"], policy["metadata"]["resourceVersion"],
         "{now}"
     );
+
     let one_leads = || {
         monitoring::until(kube, "sum(pawl_operator_leader)", |leaders| {
             (leaders - 1.0).abs() < 0.5
@@ -164,10 +182,11 @@ pub(super) fn a_leader_that_stood_still_writes_nothing(kube: &Kube) {
     one_leads();
     somebody_else_has_the_lease(kube);
     one_leads();
+
     kube.run(&["delete", "namespace", namespace, "--wait=false"]);
 }
 
-/// No operator leads while another holder renews the Lease.
+/// Keeps renewing the Lease as a foreign holder, so that no operator leads, until the alert fires.
 fn somebody_else_has_the_lease(kube: &Kube) {
     let mut renewals = 0;
     kube.until("the alert fires", PATIENCE, || {
@@ -188,7 +207,7 @@ fn somebody_else_has_the_lease(kube: &Kube) {
     });
 }
 
-/// The file that the sidecar reads becomes invalid, and the last valid policy remains in use.
+/// Corrupts the file that the sidecar reads, and checks that the last valid policy remains in use.
 fn a_broken_policy_is_not_taken(kube: &Kube, namespace: &str) {
     let name = "pawl-policy-local";
     let mut map = kube.get(&["configmap", "-n", namespace, name]);
@@ -197,6 +216,7 @@ fn a_broken_policy_is_not_taken(kube: &Kube, namespace: &str) {
         *text = Value::from("nonsense: [");
     }
     let patch = json!({"data": data}).to_string();
+
     kube.run(&[
         "patch",
         "configmap",
@@ -207,6 +227,7 @@ fn a_broken_policy_is_not_taken(kube: &Kube, namespace: &str) {
         "-p",
         &patch,
     ]);
+
     monitoring::fires(
         kube,
         &format!("alertname=\"PawlPolicyRefused\",namespace=\"{namespace}\""),
@@ -215,7 +236,8 @@ fn a_broken_policy_is_not_taken(kube: &Kube, namespace: &str) {
     assert!(grant["fencingToken"].is_u64(), "{grant}");
 }
 
-/// O1, O3.
+/// Running pods keep acquiring locks while the operator is down (invariant: Independent data path).
+/// New pods that need a sidecar are refused until it is back.
 pub(super) fn locks_go_on_without_the_operator(kube: &Kube) {
     monitoring::install(kube);
     let namespace = "alone";
@@ -223,6 +245,7 @@ pub(super) fn locks_go_on_without_the_operator(kube: &Kube) {
     kube.apply(namespace, &policy("local", "{memory: {}}", ""));
     kube.apply(namespace, &pod("app", "local", ""));
     kube.ready(namespace, "app");
+
     let scale = |replicas: &str| {
         let deployment = "deployment/pawl-operator";
         kube.run(&[
@@ -239,10 +262,13 @@ pub(super) fn locks_go_on_without_the_operator(kube: &Kube) {
         let pods = ["get", "pods", "-n", install::NAMESPACE, "-o", "name"];
         kube.run(&pods).trim().is_empty().then_some(())
     });
+
     let grant = acquire(kube, namespace, "app", "-/key", &json!({}));
     assert!(grant["fencingToken"].is_u64(), "{grant}");
     monitoring::fires(kube, "alertname=\"PawlOperatorDown\"");
     a_broken_policy_is_not_taken(kube, namespace);
+
+    // Without the webhook, only pods that need no sidecar can be created.
     let refusal = kube
         .ask(
             &["apply", "-n", namespace, "-f", "-"],
@@ -255,8 +281,9 @@ pub(super) fn locks_go_on_without_the_operator(kube: &Kube) {
         &pod("plain", "local", "").replace("'true'", "'false'"),
     );
     kube.ready(namespace, "plain");
+
     scale("2");
-    kube.until("the broken policy is mended", PATIENCE, || {
+    kube.until("the broken policy is restored", PATIENCE, || {
         let map = kube.get(&["configmap", "-n", namespace, "pawl-policy-local"]);
         (!map.to_string().contains("nonsense")).then_some(())
     });
@@ -268,7 +295,7 @@ pub(super) fn locks_go_on_without_the_operator(kube: &Kube) {
         "deployment/pawl-operator",
         "--timeout=120s",
     ]);
-    kube.until("pods are taken again", PATIENCE, || {
+    kube.until("pods are admitted again", PATIENCE, || {
         kube.ask(
             &["apply", "-n", namespace, "-f", "-"],
             &pod("late", "local", ""),
@@ -276,5 +303,6 @@ pub(super) fn locks_go_on_without_the_operator(kube: &Kube) {
         .ok()
     });
     kube.ready(namespace, "late");
+
     kube.run(&["delete", "namespace", namespace, "--wait=false"]);
 }

@@ -1,4 +1,4 @@
-//! Tests of pods that hold a lock and die, hang, are evicted, or lose their policy (S4, S9, S15, O6).
+//! Tests of pods that hold a lock and then die, hang, are evicted, or lose their policy.
 
 use std::time::Duration;
 
@@ -24,7 +24,7 @@ pub(super) fn may_use_leases(kube: &Kube, namespace: &str) {
     ]);
 }
 
-/// Starts two pods with a policy.
+/// Starts the pods `one` and `two` with the given policies, and waits until they are ready.
 fn two_pods(kube: &Kube, namespace: &str, policies: &str) {
     for name in ["one", "two"] {
         kube.apply(namespace, &pod(name, policies, ""));
@@ -34,11 +34,12 @@ fn two_pods(kube: &Kube, namespace: &str, policies: &str) {
     }
 }
 
-/// The sidecar's output until it ends, with the time of each line in seconds.
+/// Reads a followed log until its container exits. Returns each line with its Unix time in seconds.
 fn last_words(mut log: std::process::Child) -> Vec<(f64, String)> {
     let mut text = String::new();
     std::io::Read::read_to_string(log.stdout.as_mut().unwrap(), &mut text).unwrap();
     log.wait().unwrap();
+
     let lines = text.lines().filter_map(|line| {
         let (time, words) = line.split_once(' ')?;
         let time: k8s_openapi::jiff::Timestamp = time.parse().ok()?;
@@ -47,7 +48,6 @@ fn last_words(mut log: std::process::Child) -> Vec<(f64, String)> {
     lines.collect()
 }
 
-/// S15.
 pub(super) fn an_evicted_holder_hands_over(kube: &Kube) {
     hands_over(kube, "evict", |kube, namespace| {
         let eviction = json!({
@@ -63,16 +63,18 @@ pub(super) fn an_evicted_holder_hands_over(kube: &Kube) {
     });
 }
 
-/// S9.
 pub(super) fn a_deleted_holder_hands_over(kube: &Kube) {
     hands_over(kube, "delete", |kube, namespace| {
         kube.run(&["delete", "pod", "-n", namespace, "one", "--wait=false"]);
     });
 }
 
-/// The lease was acquired by an ordinary request whose connection is closed, so only the end of its pod releases it.
-/// The locks are Leases of the API server with a ttl of a minute, so a quick successor proves that the lock was
-/// released. The policy is for `Efficiency`: with `Correctness` such a lease expires.
+/// Checks that a lock is handed over when `terminate` terminates its holder's pod.
+///
+/// The lease is acquired with a plain request, so no connection is tied to it and only the pod's
+/// termination releases it. The locks are Kubernetes Leases with a ttl of a minute, so a quick
+/// grant to the successor proves that the lock was released. The policy's purpose is `Efficiency`,
+/// because with `Correctness` such a lease is left to expire.
 fn hands_over(kube: &Kube, namespace: &str, end: impl Fn(&Kube, &str)) {
     kube.namespace(namespace);
     may_use_leases(kube, namespace);
@@ -86,11 +88,13 @@ fn hands_over(kube: &Kube, namespace: &str, end: impl Fn(&Kube, &str)) {
         ),
     );
     two_pods(kube, namespace, "leases");
+
     is_succeeded(kube, namespace, end);
     kube.run(&["delete", "namespace", namespace, "--wait=false"]);
 }
 
-/// Checks that pod `two` has the lock of pod `one` 3 to 4 s after that one's application has ended.
+/// Acquires a lock in pod `one`, queues pod `two` for it, and calls `terminate`. Checks that pod
+/// `two` gets the lock 3 to 4 s after the sidecar of pod `one` starts draining.
 pub(super) fn is_succeeded(kube: &Kube, namespace: &str, end: impl Fn(&Kube, &str)) {
     let first = granted(
         kube,
@@ -101,46 +105,53 @@ pub(super) fn is_succeeded(kube: &Kube, namespace: &str, end: impl Fn(&Kube, &st
     );
     let other = acquire(kube, namespace, "two", "-/the-key", &json!({}));
     assert_eq!(other["status"], 423, "{other}");
+
     let log = kube.follow(namespace, "one", "pawl-sidecar");
     queue(kube, namespace, "-/the-key");
     let stalls = Stalls::from_now();
     end(kube, namespace);
+
     let (at, second) = successor(kube, namespace, "-/the-key");
     assert!(second > first, "{second} after {first}");
+
     let words = last_words(log);
     let (told, _) = words
         .iter()
         .find(|(_, line)| line.contains("draining"))
-        .unwrap_or_else(|| panic!("it never drained: {words:?}"));
+        .unwrap_or_else(|| panic!("the sidecar never drained: {words:?}"));
     let (gone, last) = words.last().unwrap();
     println!(
         "{:.3} s after SIGTERM the successor had the lock, and after {:.3} s the sidecar was gone: {last}",
         at - told,
         gone - told,
     );
-    // The container runtime writes the time of the sidecar's line a moment after SIGTERM.
+
+    // The lower bound is just under 3 s, because the container runtime timestamps the sidecar's log
+    // line a moment after SIGTERM.
     let stalled = stalls.sum().as_secs_f64();
     let free_after = 2.9 - stalled..4.0 + stalled;
     assert!(free_after.contains(&(at - told)), "{words:?}");
     assert!(gone - told < free_after.end, "{words:?}");
 }
 
-/// Pod `two` waits for a lock with a stream in the background.
+/// Starts a streaming acquire in the background of pod `two`, and waits until it is queued.
 fn queue(kube: &Kube, namespace: &str, lock: &str) {
     let script = format!(
         r#"exec 3> >(exec >/proc/1/fd/1 2>&1; while read -r line; do echo "$EPOCHREALTIME {lock} $line"; done)
 curl -sS -N -X POST -H 'Accept: text/event-stream' -H 'Content-Type: application/json' -d '{{"wait": "1m"}}' $PAWL_URL/v1/locks/{lock} >&3 2>&1 </dev/null &"#
     );
     kube.exec(namespace, "two", &script).unwrap();
-    kube.until("it queues", PATIENCE, || {
+
+    kube.until("the acquire is queued", PATIENCE, || {
         let log = kube.log(namespace, "two");
         log.contains(&format!("{lock} event: queued")).then_some(())
     });
 }
 
-/// When pod `two` was granted the lock that it waited for, in seconds, and the token.
+/// Waits until pod `two` is granted the lock that it queued for. Returns the Unix time of the grant
+/// in seconds, and the fencing token.
 fn successor(kube: &Kube, namespace: &str, lock: &str) -> (f64, u64) {
-    kube.until("the successor has it", 60, || {
+    kube.until("the successor has the lock", 60, || {
         let log = kube.log(namespace, "two");
         let mut lines = log.lines().filter_map(|line| {
             let (time, data) = line.split_once(&format!(" {lock} data: "))?;
@@ -151,9 +162,12 @@ fn successor(kube: &Kube, namespace: &str, lock: &str) -> (f64, u64) {
     })
 }
 
-/// S9: SIGTERM to a sidecar does not prove that its application has ended. Of two applications that ignore SIGTERM, one
-/// is in a pod that is deleted with a grace period of a second, and the other goes on after its sidecar alone was ended.
-/// Until the time that their sidecars answered last, no other pod has their locks.
+/// A sidecar that receives SIGTERM cannot assume that its application has exited.
+///
+/// Two applications ignore SIGTERM. One is in a pod that is deleted with a grace period of one
+/// second. The other keeps running after only its sidecar was terminated. No other pod gets their
+/// locks before the last expiry that their sidecars reported (invariant: Reported expiries are
+/// binding).
 pub(super) fn an_application_that_ignores_sigterm_keeps_its_key(kube: &Kube) {
     let namespace = "deaf";
     kube.namespace(namespace);
@@ -163,14 +177,16 @@ pub(super) fn an_application_that_ignores_sigterm_keeps_its_key(kube: &Kube) {
         let policy = policy_for(purpose, name, "{kubernetes: {}}", limits);
         kube.apply(namespace, &policy);
     }
+
     kube.apply(namespace, &pod("two", "'data,work'", ""));
     kube.ready(namespace, "two");
+
     let pods = ["deleted", "signalled"];
     for name in pods {
         kube.apply(namespace, &deaf_pod(name));
     }
     let logs = pods.map(|name| {
-        kube.until("it holds both locks", PATIENCE, || {
+        kube.until("the pod holds both locks", PATIENCE, || {
             let pod = kube.get(&["pod", "-n", namespace, name]);
             let log = is_true(&pod, "Ready").then(|| kube.log(namespace, name))?;
             let is_held = |policy| log.lines().any(|line| line.starts_with(policy));
@@ -178,12 +194,15 @@ pub(super) fn an_application_that_ignores_sigterm_keeps_its_key(kube: &Kube) {
         });
         kube.follow(namespace, name, "app")
     });
-    // The kubelet kills the sidecar of the first pod before it releases anything, whatever the purpose.
+
+    // The keys to check, as pod index and policy. The first pod keeps both, because the kubelet
+    // kills its sidecar before it releases anything, whatever the policy's purpose.
     let held = [(0, "data"), (0, "work"), (1, "data")];
     let lock = |(pod, policy): (usize, &str)| format!("{policy}/{}", pods[pod]);
     for key in held {
         queue(kube, namespace, &lock(key));
     }
+
     let delete = |name| {
         let how = ["--grace-period=1", "--wait=false"];
         kube.run(&[&["delete", "pod", "-n", namespace, name][..], &how].concat());
@@ -195,6 +214,7 @@ done"#;
     kube.exec(namespace, pods[1], script).unwrap();
     let granted = held.map(|key| successor(kube, namespace, &lock(key)).0);
     delete(pods[1]);
+
     let logs = logs.map(last_words);
     for (key, at) in held.into_iter().zip(granted) {
         let told = latest_expiry(&logs[key.0], key.1);
@@ -205,11 +225,13 @@ done"#;
         );
         assert!(late >= 0.0, "{}: {at} is before {told}", lock(key));
     }
+
     kube.run(&["delete", "namespace", namespace, "--wait=false"]);
 }
 
-/// A pod whose application ignores SIGTERM. It holds a key of each policy without a stream, and prints what its sidecar
-/// answers: the policy, the time before the request in seconds, and the milliseconds that are left.
+/// Returns the manifest of a pod whose application ignores SIGTERM. The application holds one key
+/// of each policy without a stream, and polls its leases. For each response it prints the policy,
+/// the Unix time before the request in seconds, and the remaining milliseconds.
 fn deaf_pod(name: &str) -> String {
     let script = r#"trap '' TERM
 for policy in data work; do
@@ -225,23 +247,26 @@ while :; do
   sleep 0.2
 done"#;
     let pod = pod_with(name, "'data,work'", "", script);
+
     let mut pod: Value = serde_yaml::from_str(&pod).unwrap();
-    // With the sidecar's user and processes, the application may end the sidecar.
+    // The application can signal the sidecar only if they share a user and a process namespace.
     pod["spec"]["shareProcessNamespace"] = true.into();
     pod["spec"]["securityContext"]["runAsUser"] = 65_532.into();
     pod.to_string()
 }
 
-/// The latest time, in seconds, until which the application of a [`deaf_pod`] could rely on its key of a policy.
+/// Returns the latest expiry of a policy's key that the application of a [`sigterm_ignoring_pod`]
+/// has logged, as Unix time in seconds.
 fn latest_expiry(log: &[(f64, String)], policy: &str) -> f64 {
     let answers = log.iter().filter_map(|(_, line)| {
         let (asked, left) = line.strip_prefix(policy)?.trim().split_once(' ')?;
         Some(asked.parse::<f64>().ok()? + left.parse::<f64>().ok()? / 1_000.0)
     });
-    answers.reduce(f64::max).expect("the sidecar has answered")
+    answers.reduce(f64::max).expect("the sidecar has responded")
 }
 
-/// S4: the application is killed or hangs while its sidecar keeps running.
+/// The application is killed or hangs while its sidecar keeps running. The next pod gets the lock
+/// within the ttl after a kill, and within `maxHold` plus the ttl after a hang.
 pub(super) fn a_holder_that_dies_or_hangs_is_followed_by_another(kube: &Kube) {
     let namespace = "dies";
     kube.namespace(namespace);
@@ -249,6 +274,7 @@ pub(super) fn a_holder_that_dies_or_hangs_is_followed_by_another(kube: &Kube) {
     let limits = "lease: {ttl: 10s, maxTtl: 20s, maxHold: 15s}";
     kube.apply(namespace, &policy("leases", "{kubernetes: {}}", limits));
     two_pods(kube, namespace, "leases");
+
     let wait = json!({"wait": "45s"});
     let mut last = 0;
     for (name, limit) in [("KILL", 10), ("STOP", 15 + 10)] {
@@ -261,14 +287,16 @@ pub(super) fn a_holder_that_dies_or_hangs_is_followed_by_another(kube: &Kube) {
         );
         let refused = acquire(kube, namespace, "two", "-/key", &json!({}));
         assert_eq!(refused["status"], 423, "{refused}");
+
         let start = kube.now();
         signal(kube, namespace, "one", name, holder);
         let grant = acquire(kube, namespace, "two", "-/key", &wait);
         let took = kube.now().saturating_since(start);
+
         let token = grant["fencingToken"].as_u64();
         let token = token.unwrap_or_else(|| panic!("after SIG{name}: {grant}"));
         println!(
-            "after SIG{name} of the holder the next had the lock in {:.1} s",
+            "after SIG{name} of the holder the next pod had the lock in {:.1} s",
             took.as_secs_f64()
         );
         assert!(
@@ -277,25 +305,29 @@ pub(super) fn a_holder_that_dies_or_hangs_is_followed_by_another(kube: &Kube) {
         );
         assert!(token > last, "{token} after {last}");
         last = token;
+
         let lease = grant["leaseId"].as_str().unwrap();
         let release = format!("curl -sS -X DELETE $PAWL_URL/v1/leases/{lease}?confirm=true");
         kube.exec(namespace, "two", &release).unwrap();
         if name == "STOP" {
             signal(kube, namespace, "one", "CONT", holder);
-            kube.until("the one that hung is told", PATIENCE, || {
+            kube.until("the holder sees its loss", PATIENCE, || {
                 let log = kube.log(namespace, "one");
                 log.contains("-/key event: lost").then_some(())
             });
         }
-        // The next round waits for a new line.
+
+        // Recreate the pod, so that the next round does not find this round's `granted` line in the
+        // log.
         kube.run(&["delete", "pod", "-n", namespace, "one", "--grace-period=1"]);
         kube.apply(namespace, &pod("one", "leases", ""));
         kube.ready(namespace, "one");
     }
+
     kube.run(&["delete", "namespace", namespace, "--wait=false"]);
 }
 
-/// S4: the application crashes and is started again in the same pod, without having released its lock.
+/// The application crashes without releasing its lock, and is restarted in the same pod.
 pub(super) fn a_crashed_application_has_its_key_again_after_a_ttl(kube: &Kube) {
     let namespace = "crashes";
     kube.namespace(namespace);
@@ -307,31 +339,37 @@ pub(super) fn a_crashed_application_has_its_key_again_after_a_ttl(kube: &Kube) {
     app["spec"]["restartPolicy"] = "Always".into();
     kube.apply(namespace, &app.to_string());
     kube.ready(namespace, "app");
+
     granted(kube, namespace, "app", "-/job", &json!({}));
-    // Longer than a ttl, and than the second that the kubelet's times are rounded to.
+    // Wait for longer than the ttl plus one second, which is the resolution of the kubelet's
+    // timestamps.
     std::thread::sleep(Duration::from_secs(6));
     let refused = acquire(kube, namespace, "app", "-/job", &json!({}));
     assert_eq!(refused["status"], 423, "{refused}");
+
     let start = kube.now();
     // The shell that sends the signal may be killed with its container.
     drop(kube.exec(namespace, "app", "kill -TERM 1"));
-    kube.until("it runs again", PATIENCE, || {
+    kube.until("the application restarts", PATIENCE, || {
         let pod = kube.get(&["pod", "-n", namespace, "app"]);
         let status = &pod["status"]["containerStatuses"][0];
         (status["restartCount"] == 1 && is_true(&pod, "Ready")).then_some(())
     });
+
     let grant = acquire(kube, namespace, "app", "-/job", &json!({"wait": "50s"}));
     assert!(grant["fencingToken"].is_u64(), "{grant}");
     let took = kube.now().saturating_since(start);
     println!(
-        "{:.1} s after the crash it had its key again",
+        "{:.1} s after the crash the application had its key again",
         took.as_secs_f64()
     );
     assert!(took < Duration::from_secs(5 + 10), "{took:?}");
+
     kube.run(&["delete", "namespace", namespace, "--wait=false"]);
 }
 
-/// O6: a pod has two policies, and one is edited and deleted while its locks are held.
+/// A pod has two policies, one of which is edited and then deleted while its locks are held.
+/// Existing leases keep the settings that they were granted with.
 pub(super) fn running_leases_keep_their_terms(kube: &Kube) {
     let namespace = "terms";
     kube.namespace(namespace);
@@ -340,11 +378,15 @@ pub(super) fn running_leases_keep_their_terms(kube: &Kube) {
     kube.apply(namespace, &policy("second", "{memory: {}}", ""));
     kube.apply(namespace, &pod("app", "'first,second'", ""));
     kube.ready(namespace, "app");
+
+    // With two policies, a request must name one.
     let ambiguous = acquire(kube, namespace, "app", "-/key", &json!({}));
     assert!(
         ambiguous["status"].as_u64() >= Some(400) && ambiguous.to_string().contains("second"),
         "{ambiguous}"
     );
+
+    // An edit applies only to new leases.
     let manual = json!({"renew": "manual"});
     let old = acquire(kube, namespace, "app", "first/edited", &manual);
     granted(kube, namespace, "app", "second/key", &json!({}));
@@ -356,6 +398,7 @@ pub(super) fn running_leases_keep_their_terms(kube: &Kube) {
         kube.exec(namespace, "app", &release).unwrap();
         (new["ttlMs"] == 30_000).then_some(())
     });
+
     let lease = |kube: &Kube, grant: &Value| {
         let id = grant["leaseId"].as_str().unwrap();
         super::locks::json(
@@ -368,8 +411,10 @@ pub(super) fn running_leases_keep_their_terms(kube: &Kube) {
     let now = lease(kube, &old);
     assert!(
         now["ttlMs"] == 10_000 || now["reason"] == "not_renewed",
-        "the lease has other terms than it was granted with: {now}"
+        "the lease no longer has the ttl that it was granted with: {now}"
     );
+
+    // Deleting the policy refuses new locks, but does not end existing leases.
     let held = acquire(
         kube,
         namespace,
@@ -384,7 +429,8 @@ pub(super) fn running_leases_keep_their_terms(kube: &Kube) {
         refused["status"].as_u64().filter(|status| *status >= 400)
     });
     let now = lease(kube, &held);
-    assert_eq!(now["state"], "held", "it keeps its terms: {now}");
+    assert_eq!(now["state"], "held", "the lease outlives its policy: {now}");
     granted(kube, namespace, "app", "second/other", &json!({}));
+
     kube.run(&["delete", "namespace", namespace, "--wait=false"]);
 }

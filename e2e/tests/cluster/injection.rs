@@ -1,13 +1,14 @@
-//! Tests of injected pods in a namespace that enforces `restricted`.
+//! Tests of sidecar injection in namespaces that enforce the Pod Security Standard `restricted`,
+//! and builders of the manifests that all cluster tests use.
 
 use pawl_e2e::cluster::images::TOOLS;
 use serde_json::{Value, json};
 
 use super::kube::{Kube, PATIENCE, is_true};
 
-/// A LockPolicy with a backend and additional fields of its spec, both as YAML in one line.
+/// Returns the manifest of a LockPolicy. `backend` and `extra_spec` are each one line of YAML.
 pub(super) fn policy(name: &str, backend: &str, rest: &str) -> String {
-    // `Correctness` is only allowed with a backend that cannot lose locks in a failover.
+    // `Correctness` requires a backend that cannot lose locks in a failover.
     let purpose = if backend.contains("kubernetes") {
         "Correctness"
     } else {
@@ -16,14 +17,15 @@ pub(super) fn policy(name: &str, backend: &str, rest: &str) -> String {
     policy_for(purpose, name, backend, rest)
 }
 
-/// The same for this purpose.
+/// Like [`policy_manifest`], but with an explicit purpose.
 pub(super) fn policy_for(purpose: &str, name: &str, backend: &str, rest: &str) -> String {
     format!(
         "apiVersion: pawl.dev/v1alpha1\nkind: LockPolicy\nmetadata: {{name: {name}}}\nspec:\n  purpose: {purpose}\n  backend: {backend}\n  {rest}\n"
     )
 }
 
-/// The spec of a pod with a container `app` that runs a script, with this indentation.
+/// Returns the spec of a pod whose `app` container runs a script, as YAML indented by `indentation`
+/// spaces.
 fn pod_spec(script: &str, indentation: usize) -> String {
     let text = format!(
         "restartPolicy: Never
@@ -50,13 +52,14 @@ fn indent(text: &str, by: usize) -> String {
     lines.collect()
 }
 
-/// A pod with the label that runs until it is ended.
+/// Returns the manifest of a pod that has the injection label and idles until it is terminated.
+/// `annotation` is an additional annotation as one line of YAML, or empty.
 pub(super) fn pod(name: &str, policy: &str, annotation: &str) -> String {
     let script = "trap 'exit 0' TERM; while :; do sleep 1 & wait; done";
     pod_with(name, policy, annotation, script)
 }
 
-/// The same with a script of its own.
+/// Like [`pod_manifest`], but the application runs the given script.
 pub(super) fn pod_with(name: &str, policy: &str, annotation: &str, script: &str) -> String {
     format!(
         "apiVersion: v1\nkind: Pod\nmetadata:\n  name: {name}\n  labels: {{pawl.dev/inject: 'true'}}\n  annotations:\n    pawl.dev/policies: {policy}\n    {annotation}\nspec:\n{}",
@@ -64,8 +67,8 @@ pub(super) fn pod_with(name: &str, policy: &str, annotation: &str, script: &str)
     )
 }
 
-/// A server in its own pod, and a Service with the same name, as JSON. `container` and `spec` are merged into the
-/// container and the pod's spec.
+/// Returns the JSON manifest of a pod that runs a server, and of a Service with the same name. The
+/// fields of `container` and `spec` are merged into the container and the pod's spec.
 pub(super) fn server(
     name: &str,
     image: &str,
@@ -80,6 +83,7 @@ pub(super) fn server(
         "securityContext": {"allowPrivilegeEscalation": false, "capabilities": {"drop": ["ALL"]}},
     });
     merge(&mut all, container);
+
     let mut pod = json!({
         "enableServiceLinks": false, "terminationGracePeriodSeconds": 2,
         "securityContext": {
@@ -88,6 +92,7 @@ pub(super) fn server(
         "containers": [all],
     });
     merge(&mut pod, spec);
+
     let labels = json!({"server": name});
     json!({"apiVersion": "v1", "kind": "List", "items": [
         {"apiVersion": "v1", "kind": "Pod", "metadata": {"name": name, "labels": labels}, "spec": pod},
@@ -98,6 +103,7 @@ pub(super) fn server(
     .to_string()
 }
 
+/// Copies the top-level fields of `fields` into `target`, replacing those that exist.
 fn merge(into: &mut Value, more: &Value) {
     for (name, value) in more.as_object().into_iter().flatten() {
         into[name] = value.clone();
@@ -107,17 +113,22 @@ fn merge(into: &mut Value, more: &Value) {
 pub(super) fn a_pod_without_the_label_gets_nothing(kube: &Kube) {
     let namespace = "plain";
     kube.namespace(namespace);
+
     kube.apply(
         namespace,
         &pod("plain", "none", "").replace("'true'", "'false'"),
     );
     kube.ready(namespace, "plain");
+
     let pod = kube.get(&["pod", "-n", namespace, "plain"]);
     assert!(pod["spec"]["initContainers"].is_null(), "{pod}");
+
     kube.run(&["delete", "namespace", namespace, "--wait=false"]);
 }
 
-/// Tests the token, the socket, the program `pawl`, the secrets, and the order of start and end. The script does not retry anything.
+/// Covers the auth token, the Unix socket, the `pawl` binary, the confinement of secrets, and the
+/// order in which the containers start and stop. The script never retries, so the sidecar must be
+/// ready for its first request.
 pub(super) fn a_job_locks_with_its_first_request_and_completes(kube: &Kube) {
     let namespace = "jobs";
     kube.namespace(namespace);
@@ -125,13 +136,15 @@ pub(super) fn a_job_locks_with_its_first_request_and_completes(kube: &Kube) {
         namespace,
         &policy("once", "{memory: {}}", "sidecar: {auth: Token}"),
     );
-    // No server is needed, because the test concerns the Secret of the policy.
+
+    // The second policy only makes the operator mount a Secret, so its Redis server need not exist.
     let secret = json!({
         "apiVersion": "v1", "kind": "Secret", "metadata": {"name": "login"}, "stringData": {"password": "hunter2"},
     });
     kube.apply(namespace, &secret.to_string());
     let backend = "{redis: {url: 'redis://redis:6379', credentialsSecretRef: {name: login}}}";
     kube.apply(namespace, &policy("other", backend, ""));
+
     let script = r#"set -euo pipefail
 url=$PAWL_URL/v1/locks/once
 answer() { curl -sS -o /dev/null -w '%{http_code}' "$@"; }
@@ -151,7 +164,8 @@ echo "the application ends""#;
             pod_spec(script, 6)
         ),
     );
-    kube.until("the job ends", PATIENCE, || {
+
+    kube.until("the job completes", PATIENCE, || {
         let job = kube.get(&["job", "-n", namespace, "once"]);
         if is_true(&job, "Failed") {
             let said = kube.run(&["logs", "-n", namespace, "job/once", "-c", "app"]);
@@ -159,6 +173,7 @@ echo "the application ends""#;
         }
         is_true(&job, "Complete").then_some(())
     });
+
     let pods = kube.get(&[
         "pods",
         "-n",
@@ -170,29 +185,34 @@ echo "the application ends""#;
     let sidecar = &pod["spec"]["initContainers"][0];
     assert_eq!(sidecar["name"], "pawl-sidecar");
     assert_eq!(sidecar["restartPolicy"], "Always");
-    // Otherwise the script would not find secrets in any case.
+    // The sidecar must have the secrets mounted, or the script's check for them would prove
+    // nothing.
     assert!(
         sidecar["volumeMounts"]
             .to_string()
             .contains("/etc/pawl/secrets"),
         "{sidecar}"
     );
+
     let code = |status: &Value| status["state"]["terminated"]["exitCode"].clone();
     let app = code(&pod["status"]["containerStatuses"][0]);
     let sidecar = code(&pod["status"]["initContainerStatuses"][0]);
     assert_eq!((app, sidecar), (0.into(), 0.into()), "{pod}");
+
     let name = pod["metadata"]["name"].as_str().unwrap();
     let app = logged(kube, (namespace, name, "app"), "the application ends");
     let sidecar = logged(kube, (namespace, name, "pawl-sidecar"), "draining");
     assert!(
         sidecar > app,
-        "the sidecar was told to end at {sidecar}, the application ended at {app}"
+        "the sidecar started draining at {sidecar}, the application exited at {app}"
     );
+
     kube.run(&["delete", "namespace", namespace, "--wait=false"]);
 }
 
-/// The time at which a container (namespace, pod and name) first logged a line with this text. The times in a pod's
-/// status have a resolution of seconds.
+/// Returns the time at which a container first logged a line that contains `text`. `source` is the
+/// namespace, the pod and the container. The timestamps in a pod's status are too coarse, because
+/// their resolution is one second.
 fn logged(kube: &Kube, of: (&str, &str, &str), text: &str) -> k8s_openapi::jiff::Timestamp {
     let (namespace, pod, container) = of;
     let log = kube.run(&[
@@ -212,6 +232,7 @@ fn logged(kube: &Kube, of: (&str, &str, &str), text: &str) -> k8s_openapi::jiff:
 pub(super) fn a_bad_annotation_refuses_the_pod_with_the_reason(kube: &Kube) {
     let namespace = "bad";
     kube.namespace(namespace);
+
     for (annotation, said) in [
         ("pawl.dev/port: '80'", "pawl.dev/port"),
         ("pawl.dev/polices: a", "pawl.dev/policies"),
@@ -230,9 +251,11 @@ pub(super) fn a_bad_annotation_refuses_the_pod_with_the_reason(kube: &Kube) {
             "{annotation}: {refusal}"
         );
     }
+
     assert_eq!(
         kube.run(&["get", "pods", "-n", namespace, "-o", "name"]),
         ""
     );
+
     kube.run(&["delete", "namespace", namespace, "--wait=false"]);
 }

@@ -10,27 +10,31 @@ use super::{
     locks::granted,
 };
 
-/// Tests all connections: from the API server to the webhook, from the operator to the API server and to sidecars, from
-/// a sidecar to the API server, and from the kubelet to both. The application uses the IPv4 loopback address, which
-/// pods always have.
+/// Covers every connection: from the API server to the webhook, from the operator to the API server
+/// and to sidecars, from a sidecar to the API server, and from the kubelet to the operator and the
+/// sidecar. The application uses the IPv4 loopback address, which pods always have.
 pub(super) fn a_cluster_of_ipv6_alone_locks(kube: &Kube) {
     if kube.own().is_none() {
-        println!("does not apply: the addresses of this cluster are as they are");
+        println!("skipped: an external cluster cannot be switched to IPv6");
         return;
     }
+
     let kube = Kube::of_ipv6();
     install::install(&kube);
+
     let namespace = "six";
     kube.namespace(namespace);
     holders::may_use_leases(&kube, namespace);
     kube.apply(namespace, &policy("leases", "{kubernetes: {}}", ""));
     kube.apply(namespace, &pod("app", "leases", ""));
     kube.ready(namespace, "app");
+
     let pod = kube.get(&["pod", "-n", namespace, "app"]);
     let address = pod["status"]["podIP"].as_str().unwrap();
     assert!(address.contains(':'), "{address}");
+
     granted(&kube, namespace, "app", "-/key", &json!({}));
-    kube.until("the operator reads the sidecar's status", PATIENCE, || {
+    kube.until("the status counts the pod", PATIENCE, || {
         let policy = kube.get(&["lockpolicy", "-n", namespace, "leases"]);
         (policy["status"]["pods"]["current"] == 1).then_some(())
     });

@@ -1,4 +1,5 @@
-//! Applies the YAML of the pages about `pawl run`. One Postgres keeps the locks, is migrated, and records each run.
+//! Tests the manifests in the documentation of `pawl run`. A single Postgres server stores the
+//! locks, is the target of the migration, and records each run.
 
 use std::collections::BTreeSet;
 
@@ -20,13 +21,16 @@ const NAMESPACE: &str = "pages";
 const SQL: &str = r#"set -eu
 sql() { /usr/lib/postgresql/*/bin/psql postgres://app:secret@db/app -XqtAc "$1"; }"#;
 
-/// The start of every command. It then stays until the test opens the gate of its key.
+/// The start of every command under test. It records the run, and then blocks until the test
+/// inserts its key into the table `gates`.
 const RUN: &str = r#"sql "INSERT INTO runs VALUES ('$PAWL_KEY', $PAWL_FENCING_TOKEN, '$HOSTNAME')"
 until [ "$(sql "SELECT count(*) FROM gates WHERE key = '$PAWL_KEY'")" = 1 ]; do sql 'SELECT pg_sleep(0.3)' >/dev/null; done"#;
 
-/// The three pages run side by side, because most of the time is spent on starting pods.
+/// The examples of the three pages run concurrently, because most of the time goes into starting
+/// pods.
 pub(super) fn the_pages_migrate_once_run_a_cron_job_once_and_elect_one_leader(kube: &Kube) {
     start_database(kube);
+
     // The migrator ignores SIGTERM, so the kubelet kills it. A second `CREATE INDEX` would fail.
     let index = "sql 'CREATE INDEX CONCURRENTLY by_id ON orders (id)'";
     apply(kube, "migration", &format!("trap '' TERM\n{RUN}\n{index}"));
@@ -40,8 +44,10 @@ pub(super) fn the_pages_migrate_once_run_a_cron_job_once_and_elect_one_leader(ku
     let key = format!("cron/{job}");
     let pods = format!("batch.kubernetes.io/job-name={job}");
     await_run(kube, &key, 1, &pods, 1);
+
+    // Let the cron job and the migration finish.
     sql(kube, &format!("INSERT INTO gates VALUES ('{key}')"));
-    // Four pods wait while the index is built.
+    // The other four pods keep waiting while the index is built.
     sql(kube, "INSERT INTO gates VALUES ('migrate/v42')");
     kube.until("the job is complete", PATIENCE, || {
         is_true(&kube.get(&["job", "-n", NAMESPACE, job]), "Complete").then_some(())
@@ -57,6 +63,7 @@ pub(super) fn the_pages_migrate_once_run_a_cron_job_once_and_elect_one_leader(ku
     assert_eq!(pods_that_logged(kube, "app=shop", "already done").len(), 4);
     let valid = "SELECT indisvalid FROM pg_index WHERE indexrelid = 'by_id'::regclass";
     assert_eq!(sql(kube, valid).trim(), "t");
+
     kube.run(&["delete", "namespace", NAMESPACE, "--wait=false"]);
 }
 
@@ -64,15 +71,17 @@ fn start_database(kube: &Kube) {
     kube.namespace(NAMESPACE);
     let login = [("username", "app"), ("password", "secret")];
     kube.apply(NAMESPACE, &secret("db", &login));
+
     let container = json!({
         "env": [{"name": "POSTGRES_USER", "value": "app"}, {"name": "POSTGRES_PASSWORD", "value": "secret"}],
         "volumeMounts": [{"name": "data", "mountPath": "/var/lib/postgresql"}],
     });
     let spec = json!({"volumes": [{"name": "data", "emptyDir": {}}]});
     kube.apply(NAMESPACE, &server("db", POSTGRES, 5432, &container, &spec));
+
     let tables = "CREATE TABLE runs (key text, token bigint, pod text); CREATE TABLE gates (key text); \
                   CREATE TABLE orders AS SELECT generate_series(1, 1000) AS id";
-    kube.until("the Service of the database answers", PATIENCE, || {
+    kube.until("the database responds", PATIENCE, || {
         try_sql(kube, tables).ok()
     });
 }
@@ -87,7 +96,8 @@ fn sql(kube: &Kube, statement: &str) -> String {
     try_sql(kube, statement).unwrap_or_else(|error| panic!("{statement}: {error}"))
 }
 
-/// Applies the objects of a page. `script` takes the place of the reader's program.
+/// Applies the objects in the first YAML block of a documentation page, with `script` in place of
+/// the reader's program.
 fn apply(kube: &Kube, page: &str, script: &str) {
     let text = read(&root().join(format!("docs/{page}.md")));
     let (_, block) = text.split_once("```yaml\n").unwrap();
@@ -102,7 +112,9 @@ fn apply(kube: &Kube, page: &str, script: &str) {
     }
 }
 
-/// Gives a pod the images of the tests, a read-only root, and a user other than the sidecar's.
+/// Adapts a pod spec to the test: it gets the test images, a read-only root file system, and a
+/// different user than the sidecar. Containers that use `pawl run` run `script`, and the others
+/// sleep.
 fn adapt(pod: &mut Value, script: &str) {
     pod["terminationGracePeriodSeconds"] = 1.into();
     for list in ["initContainers", "containers"] {
@@ -124,20 +136,23 @@ fn adapt(pod: &mut Value, script: &str) {
     }
 }
 
-/// Makes a Job of the `CronJob`, named as its controller would name it. Returns the name.
+/// Creates a Job with two pods from the `CronJob`, named as the controller would name it. Returns
+/// the name.
 fn start_job_with_two_pods(kube: &Kube) -> &'static str {
     let name = "report-29000000";
     let create =
         format!("create job {name} -n {NAMESPACE} --from=cronjob/report --dry-run=client -o json");
     let job = kube.run(&create.split(' ').collect::<Vec<_>>());
     let mut job: Value = serde_json::from_str(&job).unwrap();
+
     job["spec"]["parallelism"] = 2.into();
     job["spec"]["completions"] = 2.into();
     kube.apply(NAMESPACE, &job.to_string());
     name
 }
 
-/// Deletes the pod that runs the command while the others wait, and waits until another one runs it.
+/// Deletes the pod that runs the command while `waiters` other pods wait, and waits until another
+/// pod runs it.
 fn kill_the_runner(kube: &Kube, key: &str, pods: &str, waiters: usize) {
     let first = await_run(kube, key, 1, pods, waiters);
     kube.run(&["delete", "pod", "-n", NAMESPACE, &first]);
@@ -145,7 +160,8 @@ fn kill_the_runner(kube: &Kube, key: &str, pods: &str, waiters: usize) {
     assert_ne!(first, second);
 }
 
-/// Waits until a key has had this number of runs, and `waiters` other pods wait. Returns the pod of the last run.
+/// Waits until a key has had `run_count` runs and `waiters` other pods are waiting. Returns the pod
+/// of the last run.
 fn await_run(kube: &Kube, key: &str, number: usize, pods: &str, waiters: usize) -> String {
     let runner = kube.until(&format!("run {number} of {key} begins"), PATIENCE, || {
         runners(kube, key).into_iter().nth(number - 1)
@@ -155,31 +171,35 @@ fn await_run(kube: &Kube, key: &str, number: usize, pods: &str, waiters: usize) 
         waiting.remove(&runner);
         (waiting.len() == waiters).then_some(())
     });
+
     assert_eq!(runners(kube, key).len(), number, "runs of {key}");
     runner
 }
 
-/// The pods that have run the command of a key, in the order of their tokens.
+/// Returns the pods that have run the command for a key, in the order of their fencing tokens.
 fn runners(kube: &Kube, key: &str) -> Vec<String> {
     let query = format!("SELECT pod FROM runs WHERE key = '{key}' ORDER BY token");
     sql(kube, &query).lines().map(str::to_owned).collect()
 }
 
-/// The selected pods that have a line of `pawl` with this text.
+/// Returns the selected pods in which `pawl` has logged a line that contains `text`.
 fn pods_that_logged(kube: &Kube, pods: &str, text: &str) -> BTreeSet<String> {
     let container = if pods == "app=shop" {
         "--container=migrate"
     } else {
         "--all-containers"
     };
-    let logs = format!("logs -n {NAMESPACE} -l {pods} {container} --prefix --tail=-1");
-    // This fails while one of the containers has not started.
-    let logs = kube.ask(&logs.split(' ').collect::<Vec<_>>(), "");
-    let logs = logs.unwrap_or_default();
-    let lines = logs.lines().filter_map(|line| line.split_once(" pawl: "));
-    let pods = lines.filter(|(_, line)| line.contains(text));
-    // The prefix is `[pod/NAME/CONTAINER]`.
-    pods.filter_map(|(prefix, _)| prefix.split('/').nth(1))
+    let command = format!("logs -n {NAMESPACE} -l {pods} {container} --prefix --tail=-1");
+    // The command fails as long as one of the containers has not started.
+    let logs = kube
+        .ask(&command.split(' ').collect::<Vec<_>>(), "")
+        .unwrap_or_default();
+
+    // Each line starts with `[pod/NAME/CONTAINER]`.
+    logs.lines()
+        .filter_map(|line| line.split_once(" pawl: "))
+        .filter(|(_, line)| line.contains(text))
+        .filter_map(|(prefix, _)| prefix.split('/').nth(1))
         .map(str::to_owned)
         .collect()
 }

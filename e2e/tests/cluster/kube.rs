@@ -18,31 +18,36 @@ use serde_json::Value;
 
 use super::lifecycle;
 
-/// Timeout in seconds for pods, on a busy machine.
+/// The usual timeout for a condition in the cluster, in seconds. It is long enough for pods to
+/// start on a busy machine.
 pub(super) const PATIENCE: u64 = 120;
 
-/// Timeout of one kubectl command, in seconds.
+/// The timeout for one kubectl command, in seconds.
 const LONGEST: u64 = 150;
 
-/// A cluster. If the tests started it, it ends when this value is dropped.
+/// The cluster under test. If the tests started it, dropping this value stops it.
 pub(super) struct Kube {
     kubeconfig: PathBuf,
+    /// `None` for an external cluster.
     own: Option<Layout>,
     clock: Clock,
     helm: Helm,
 }
 
 impl Kube {
-    /// Starts a cluster with these images, or uses that of `PAWL_CLUSTER_KUBECONFIG`, which must have them.
+    /// Starts a cluster with the given images. If `PAWL_CLUSTER_KUBECONFIG` is set, uses that
+    /// cluster instead, which must already have the images.
     pub(super) fn start(images: &[Image]) -> Self {
-        // `KUBECONFIG` itself is ignored, because developers may have it set for other work when they run all tests.
+        // `KUBECONFIG` is ignored, because a developer who runs the tests may have it set to an
+        // unrelated cluster.
         let given = std::env::var_os("PAWL_CLUSTER_KUBECONFIG").filter(|path| !path.is_empty());
         let own = given.is_none().then(lifecycle::layout);
         let kubeconfig = given.map_or_else(|| lifecycle::up(images), PathBuf::from);
+
         Self::at(kubeconfig, own)
     }
 
-    /// A second cluster beside the first, which uses only IPv6 addresses.
+    /// Starts a second cluster that uses only IPv6 addresses.
     pub(super) fn of_ipv6() -> Self {
         let layout = lifecycle::layout_of_ipv6();
         Self::at(lifecycle::up_with_ipv6(&layout), Some(layout))
@@ -57,17 +62,19 @@ impl Kube {
         }
     }
 
-    /// The kubeconfig of the cluster.
+    /// Returns the path of the cluster's kubeconfig file.
     pub(super) fn kubeconfig(&self) -> &Path {
         &self.kubeconfig
     }
 
-    /// Runs kubectl and returns its output, or its error output.
+    /// Runs kubectl with `input` on its stdin. Returns its stdout, or on failure its stderr
+    /// followed by its stdout.
     pub(super) fn ask(&self, words: &[&str], input: &str) -> Result<String, String> {
         let mut child = self.kubectl(words).spawn().unwrap();
-        // Writing fails if kubectl does not read its input.
+        // The write fails if kubectl does not read its input, which is harmless.
         drop(child.stdin.take().unwrap().write_all(input.as_bytes()));
         let output = child.wait_with_output().unwrap();
+
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
         if output.status.success() {
             Ok(text(&output.stdout))
@@ -77,7 +84,8 @@ impl Kube {
     }
 
     fn kubectl(&self, words: &[&str]) -> Command {
-        // With a timeout, so that a command that hangs fails here with its arguments.
+        // With `timeout`, a command that hangs fails the test with a message that shows its
+        // arguments.
         let mut kubectl = Command::new("timeout");
         kubectl
             .arg(LONGEST.to_string())
@@ -91,26 +99,26 @@ impl Kube {
         kubectl
     }
 
-    /// The same, but panics on an error.
+    /// Runs kubectl and returns its stdout. Panics if it fails.
     pub(super) fn run(&self, words: &[&str]) -> String {
         self.ask(words, "")
             .unwrap_or_else(|error| panic!("kubectl {}: {error}", words.join(" ")))
     }
 
-    /// An object or a list as JSON; null if it does not exist.
+    /// Returns an object or a list as JSON, or null if it does not exist.
     pub(super) fn get(&self, words: &[&str]) -> Value {
         let words = [&["get", "-o", "json", "--ignore-not-found"], words].concat();
         serde_json::from_str(&self.run(&words)).unwrap_or(Value::Null)
     }
 
-    /// `kubectl apply` of documents.
+    /// Applies YAML or JSON documents with `kubectl apply`.
     pub(super) fn apply(&self, namespace: &str, documents: &str) {
         self.ask(&["apply", "-n", namespace, "-f", "-"], documents)
             .unwrap_or_else(|error| panic!("apply: {error}\n{documents}"));
     }
 
-    /// Runs a script in a pod's container `app`. The command ends with the last process that has its output open, so
-    /// background processes must close it.
+    /// Runs a script in a pod's `app` container. The call returns only when no process has the
+    /// script's output open any more, so background processes must redirect theirs.
     pub(super) fn exec(&self, namespace: &str, pod: &str, script: &str) -> Result<String, String> {
         self.ask(
             &[
@@ -129,12 +137,13 @@ impl Kube {
         )
     }
 
-    /// The output of a pod's application.
+    /// Returns the log of a pod's `app` container.
     pub(super) fn log(&self, namespace: &str, pod: &str) -> String {
         self.run(&["logs", "-n", namespace, pod, "-c", "app"])
     }
 
-    /// Follows the log of a container until its end, with the kubelet's time before each line.
+    /// Follows a container's log until the container exits. Each line starts with the kubelet's
+    /// timestamp.
     pub(super) fn follow(&self, namespace: &str, pod: &str, container: &str) -> Child {
         let words = [
             "logs",
@@ -149,14 +158,16 @@ impl Kube {
         self.kubectl(&words).spawn().unwrap()
     }
 
-    /// The answer of an HTTP service in the cluster, requested through the API server. `target` is `SERVICE:PORT/path`.
+    /// Sends a `GET` request to a Service through the API server's proxy, and returns the response
+    /// body. `target` has the form `SERVICE:PORT/path`.
     pub(super) fn proxy(&self, namespace: &str, target: &str) -> Option<String> {
         let (service, path) = target.split_once('/').unwrap();
         let path = format!("/api/v1/namespaces/{namespace}/services/{service}/proxy/{path}");
         self.ask(&["get", "--raw", &path], "").ok()
     }
 
-    /// The layout of the tests' own cluster; none for an external cluster, whose processes the tests must not stop.
+    /// Returns the layout of the cluster if the tests started it. Returns `None` for an external
+    /// cluster, whose processes the tests must not stop.
     pub(super) fn own(&self) -> Option<Layout> {
         self.own.clone()
     }
@@ -171,7 +182,8 @@ impl Kube {
         );
     }
 
-    /// Waits until a condition holds, checking four times a second.
+    /// Calls `check` four times a second until it returns a value, and returns that value. Panics
+    /// after the timeout.
     pub(super) fn until<T>(
         &self,
         what: &str,
@@ -183,16 +195,17 @@ impl Kube {
             if let Some(found) = look() {
                 return found;
             }
+
             let waited = self.clock.now().saturating_since(start);
             assert!(
                 waited < Duration::from_secs(seconds),
-                "not in {seconds} s: {what}"
+                "timed out after {seconds} s waiting until {what}"
             );
             sleep(Duration::from_millis(250));
         }
     }
 
-    /// The time since boot, for measurements.
+    /// Returns the current time on the boot clock, for measuring durations.
     pub(super) fn now(&self) -> pawl_lock::Instant {
         self.clock.now()
     }
@@ -204,15 +217,15 @@ impl Kube {
         });
     }
 
-    /// Runs `helm` for the release of a chart of this repository.
+    /// Runs `helm` against this cluster.
     pub(super) fn helm(&self, words: &[&str]) -> Result<String, String> {
         let kubeconfig = self.kubeconfig.display().to_string();
         self.helm
             .run(words.iter().copied().chain(["--kubeconfig", &kubeconfig]))
     }
 
-    /// Runs `helm upgrade --install` for a chart and waits until it is ready. `texts` are values that look like numbers
-    /// but are strings.
+    /// Runs `helm upgrade --install` for a chart and waits until the release is ready.
+    /// `string_values` is passed with `--set-string`, for strings that look like numbers.
     pub(super) fn release(
         &self,
         name: &str,
@@ -264,7 +277,8 @@ impl Kube {
             let said = self.ask(words, "").unwrap_or_else(|error| error);
             println!("--- kubectl {}\n{said}", words.join(" "));
         }
-        // kubectl cannot print the logs of all namespaces.
+
+        // kubectl cannot print logs across namespaces, so fetch them pod by pod.
         let pods = self.ask(
             &[
                 "get",
@@ -280,6 +294,7 @@ impl Kube {
             let Some((namespace, pod)) = line.split_once(char::is_whitespace) else {
                 continue;
             };
+
             let words = [
                 "logs",
                 "-n",
@@ -303,7 +318,7 @@ impl Drop for Kube {
     }
 }
 
-/// Whether an object has a condition with the status `True`.
+/// Returns whether an object has the given condition with the status `True`.
 pub(super) fn is_true(object: &Value, condition: &str) -> bool {
     object["status"]["conditions"]
         .as_array()

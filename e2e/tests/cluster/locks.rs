@@ -1,10 +1,10 @@
-//! Uses locks from a pod's application, with curl in its container `app`.
+//! Uses locks as a pod's application would, by running curl in its `app` container.
 
 use serde_json::Value;
 
 use super::kube::Kube;
 
-/// Acquires a lock and returns the sidecar's answer. `lock` is `POLICY/KEY`.
+/// Sends an acquire request and returns the sidecar's response. `lock` has the form `POLICY/KEY`.
 pub(super) fn acquire(kube: &Kube, namespace: &str, pod: &str, lock: &str, body: &Value) -> Value {
     let script = format!(
         "curl -sS -X POST -H 'Content-Type: application/json' -d '{body}' $PAWL_URL/v1/locks/{lock}"
@@ -12,7 +12,7 @@ pub(super) fn acquire(kube: &Kube, namespace: &str, pod: &str, lock: &str, body:
     json(kube, namespace, pod, &script)
 }
 
-/// The token of a grant that is expected soon.
+/// Retries an acquire request until it is granted, and returns the fencing token.
 pub(super) fn granted(kube: &Kube, namespace: &str, pod: &str, lock: &str, body: &Value) -> u64 {
     let what = format!("{pod} holds {lock}");
     kube.until(&what, super::kube::PATIENCE, || {
@@ -20,8 +20,9 @@ pub(super) fn granted(kube: &Kube, namespace: &str, pod: &str, lock: &str, body:
     })
 }
 
-/// Holds a lock with a stream in a background process. The events go to the pod's log, each with its time in seconds.
-/// Returns the process id of curl.
+/// Holds a lock with an event stream in a background process, and waits for the grant. The events
+/// are written to the pod's log, each with its Unix time in seconds. Returns the process id of
+/// curl.
 pub(super) fn hold(kube: &Kube, namespace: &str, pod: &str, lock: &str, body: &Value) -> u32 {
     let script = format!(
         r#"exec 3> >(exec >/proc/1/fd/1 2>&1; while read -r line; do echo "$EPOCHREALTIME {lock} $line"; done)
@@ -31,6 +32,7 @@ echo $!"#
     let said = run(kube, namespace, pod, &script);
     let id = said.trim().parse();
     let id = id.unwrap_or_else(|_| panic!("no process id: {said}"));
+
     kube.until(
         &format!("{pod} holds {lock}"),
         super::kube::PATIENCE,
@@ -42,12 +44,12 @@ echo $!"#
     id
 }
 
-/// Sends a signal to a process in the pod's application.
+/// Sends a signal to a process in the pod's `app` container.
 pub(super) fn signal(kube: &Kube, namespace: &str, pod: &str, name: &str, process: u32) {
     run(kube, namespace, pod, &format!("kill -{name} {process}"));
 }
 
-/// Parses the JSON that a script prints.
+/// Runs a script in the pod's `app` container and parses its output as JSON.
 pub(super) fn json(kube: &Kube, namespace: &str, pod: &str, script: &str) -> Value {
     let answer = run(kube, namespace, pod, script);
     serde_json::from_str(&answer).unwrap_or_else(|error| panic!("{error}: {answer}"))

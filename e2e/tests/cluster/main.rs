@@ -1,10 +1,13 @@
-//! Tests of Pawl in a real cluster with API server, kubelet and containers. Operator and sidecars use the images that a
-//! release is built from.
+//! Tests of Pawl in a real cluster, with an API server, a kubelet and containers. The images of the
+//! operator and the sidecars are built from the same Dockerfiles as those of a release.
 //!
-//! The tests share one cluster and run sequentially in the order of [`TESTS`], so that the load on the machine is the
-//! same in every run. If `PAWL_CLUSTER_KUBECONFIG` is set they use that cluster, which must have the images
-//! (`pawl-cluster archives`). Otherwise they start one in its own folder, and end it after the last test even if one
-//! fails. Arguments select tests by parts of their names, and `--skip` leaves some out, as for other tests.
+//! The tests share one cluster and run sequentially in the order of [`TESTS`], so that the load on
+//! the machine is the same in every run. If `PAWL_CLUSTER_KUBECONFIG` is set, they use that
+//! cluster, which must already have the images (see `pawl-cluster archives`). Otherwise they start
+//! a cluster in a separate directory, and stop it after the last test, even if a test fails.
+//!
+//! As with the standard test harness, arguments select tests by substrings of their names, and
+//! `--skip` excludes tests.
 
 #![allow(
     clippy::unwrap_used,
@@ -40,6 +43,7 @@ mod upgrade;
 
 use kube::Kube;
 
+/// A test's name and function.
 type Test = (&'static str, fn(&Kube));
 
 /// Pairs each test with its name.
@@ -49,7 +53,8 @@ macro_rules! tests {
     };
 }
 
-/// All tests. The first one installs the chart that the following ones need, and the last but one uninstalls it.
+/// All tests, in the order in which they run. They need the chart, which `main` installs first. The
+/// second to last test uninstalls it, and the last one starts its own cluster.
 const TESTS: &[Test] = tests![
     install::one_replica_leads_however_many_there_are,
     install::helm_test_passes,
@@ -94,7 +99,7 @@ const FEW: &[Image] = &[
     Image::Prometheus,
 ];
 
-/// Whether `make test` leaves this test to `make test-all`.
+/// Returns whether a test runs only in `make test-all`, and not in `make test`.
 fn is_slow(name: &str) -> bool {
     include_str!("../../../scripts/slow-tests.txt")
         .lines()
@@ -102,49 +107,56 @@ fn is_slow(name: &str) -> bool {
         .any(|pattern| name.contains(pattern))
 }
 
-/// The tests that the arguments choose.
+/// Returns the tests that the command-line arguments select.
 fn chosen() -> Vec<&'static Test> {
-    let (mut wanted, mut skipped) = (Vec::new(), Vec::new());
+    let mut filters = Vec::new();
+    let mut skipped = Vec::new();
     let mut arguments = std::env::args().skip(1);
     while let Some(argument) = arguments.next() {
         if argument == "--skip" {
             skipped.extend(arguments.next());
         } else if !argument.starts_with('-') {
-            wanted.push(argument);
+            filters.push(argument);
         }
     }
+
     let has = |name: &str, parts: &[String]| parts.iter().any(|part| name.contains(part));
     TESTS
         .iter()
-        .filter(|(name, _)| (wanted.is_empty() || has(name, &wanted)) && !has(name, &skipped))
+        .filter(|(name, _)| (filters.is_empty() || has(name, &filters)) && !has(name, &skipped))
         .collect()
 }
 
 fn main() -> ExitCode {
     let chosen = chosen();
-    if std::env::args().any(|word| word == "--list") {
+    if std::env::args().any(|argument| argument == "--list") {
         for (name, _) in &chosen {
             println!("{name}: test");
         }
         return ExitCode::SUCCESS;
     }
+
     if chosen.is_empty() {
-        eprintln!("no test has such a name: --list prints them");
+        eprintln!("no test matches the arguments: --list prints all test names");
         return ExitCode::FAILURE;
     }
+
     println!("running {} tests", chosen.len());
     let clock = Clock::system();
     let begun = clock.now();
     let mut failed = 0;
+    // The cluster is stopped at the end of this block, before the check for leftovers.
     {
         let needs_all = chosen.iter().any(|(name, _)| is_slow(name));
         let kube = Kube::start(if needs_all { &Image::ALL } else { FEW });
-        // A test that is run alone needs the chart too.
+        // Install the chart up front, so that any test can run on its own.
         install::install(&kube);
+
         for (name, test) in &chosen {
             let start = clock.now();
             let is_good = catch_unwind(AssertUnwindSafe(|| test(&kube))).is_ok();
             let seconds = clock.now().saturating_since(start).as_secs_f64();
+
             println!(
                 "test {name} ... {} ({seconds:.1} s)",
                 if is_good { "ok" } else { "FAILED" }
@@ -155,6 +167,7 @@ fn main() -> ExitCode {
             }
         }
     }
+
     let (result, code) = if failed == 0 && lifecycle::nothing_is_left() {
         ("ok", ExitCode::SUCCESS)
     } else {

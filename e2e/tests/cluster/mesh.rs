@@ -1,8 +1,9 @@
-//! Tests of pods whose connections a service mesh captures. The mesh is a fake that behaves like Istio with its network
-//! plugin: a webhook adds a proxy and a check to pods, and kernel rules redirect all TCP connections to the proxy.
+//! Tests of pods whose connections are intercepted by a service mesh. The mesh is a fake that
+//! behaves like Istio with its CNI plugin: a webhook adds a proxy and a validation container to
+//! pods, and iptables rules redirect all TCP connections to the proxy.
 //!
-//! Incoming connections are redirected to a port without a listener. That is what callers without a certificate
-//! experience with `STRICT` mTLS.
+//! Inbound connections are redirected to a port without a listener. This has the same effect as
+//! `STRICT` mTLS has on callers without a certificate.
 
 use std::{fs, process::Command};
 
@@ -23,15 +24,18 @@ use injector::{Injector, PROXY_PORT, PROXY_USER};
 const INBOUND: &str = "traffic.sidecar.istio.io/excludeInboundPorts";
 const OUTBOUND: &str = "traffic.sidecar.istio.io/excludeOutboundPorts";
 
-/// With a native proxy the sidecar uses it, with an ordinary one it bypasses it. An init container acquires a lock, the
-/// operator reads the sidecar's status, and the last release succeeds.
+/// The sidecar connects through a proxy that is a native sidecar, and bypasses one that is an
+/// ordinary container. In both cases an init container can acquire a lock, the operator can read
+/// the sidecar's status, and the release at shutdown succeeds.
 pub(super) fn a_pod_of_a_mesh_locks_from_its_first_to_its_last_moment(kube: &Kube) {
     let Some(cluster) = kube.own() else {
-        println!("does not apply: the nodes of this cluster are not ours to change");
+        println!("skipped: the nodes of an external cluster must not be changed");
         return;
     };
+
     let injector = Injector::start(cluster.network().unwrap().machine());
     kube.apply("default", &injector.configuration());
+
     for (namespace, is_native, order) in [
         (
             "mesh-native",
@@ -54,29 +58,33 @@ pub(super) fn a_pod_of_a_mesh_locks_from_its_first_to_its_last_moment(kube: &Kub
             namespace,
             &policy("locks", backend, "lease: {ttl: 1m, maxTtl: 2m}"),
         );
+
         kube.apply(namespace, &pod("two", "locks", ""));
         kube.apply(namespace, &of_mesh(is_native));
         capture(kube, namespace, "one");
         for name in ["one", "two"] {
             kube.ready(namespace, name);
         }
+
         let pod = kube.get(&["pod", "-n", namespace, "one"]);
         let init = pod["spec"]["initContainers"].as_array().unwrap();
         let names: Vec<_> = init.iter().filter_map(|one| one["name"].as_str()).collect();
         assert_eq!(names, order, "{namespace}");
-        kube.until("the operator reads both statuses", PATIENCE, || {
+        kube.until("the status counts both pods", PATIENCE, || {
             let policy = kube.get(&["lockpolicy", "-n", namespace, "locks"]);
             (policy["status"]["pods"]["current"] == 2).then_some(())
         });
+
         holders::is_succeeded(kube, namespace, |kube, namespace| {
             kube.run(&["delete", "pod", "-n", namespace, "one", "--wait=false"]);
         });
         kube.run(&["delete", "namespace", namespace, "--wait=false"]);
     }
+
     kube.run(&["delete", "mutatingwebhookconfiguration", injector::NAME]);
 }
 
-/// A pod that acquires a lock in an init container.
+/// Returns the manifest of a pod in the mesh that acquires a lock in an init container.
 fn of_mesh(is_native: bool) -> String {
     let annotation = if is_native {
         ""
@@ -85,6 +93,7 @@ fn of_mesh(is_native: bool) -> String {
     };
     let mut pod: Value = serde_yaml::from_str(&pod("one", "locks", annotation)).unwrap();
     pod["metadata"]["labels"][injector::LABEL] = is_native.to_string().into();
+
     let mut early = pod["spec"]["containers"][0].clone();
     early["name"] = "early".into();
     let script = r#"for n in {1..50}; do
@@ -95,15 +104,18 @@ code=$(curl -sS -o /dev/null -w '%{http_code}' -X POST $PAWL_URL/v1/locks/locks/
     pod.to_string()
 }
 
-/// Sets the rules that Istio's network plugin sets when a pod gets its network, according to the pod's annotations.
+/// Installs the iptables rules that Istio's CNI plugin would install when it sets up the pod's
+/// network. The pod's annotations list the ports to exclude.
 fn capture(kube: &Kube, namespace: &str, name: &str) {
     let network = kube.until("the pod has a process", PATIENCE, || {
         let pod = kube.get(&["pod", "-n", namespace, name]);
         network_of(pod["metadata"]["uid"].as_str()?)
     });
+
     let pod = kube.get(&["pod", "-n", namespace, name]);
     let excluded = |annotation: &str| pod["metadata"]["annotations"][annotation].as_str();
-    let (inbound, outbound) = (excluded(INBOUND).unwrap(), excluded(OUTBOUND));
+    let inbound = excluded(INBOUND).unwrap();
+    let outbound = excluded(OUTBOUND);
     let returned = |chain: &str, ports: &str| {
         let ports = ports.split(',').filter(|port| !port.is_empty());
         let rules = ports.map(|port| format!("-A {chain} -p tcp --dport {port} -j RETURN\n"));
@@ -125,6 +137,7 @@ COMMIT
         returned("MESH_IN", inbound),
         returned("MESH_OUT", outbound.unwrap_or_default()),
     );
+
     let file = tempfile::NamedTempFile::new().unwrap();
     fs::write(file.path(), &rules).unwrap();
     let entered = Command::new("nsenter")
@@ -138,8 +151,8 @@ COMMIT
     assert!(entered.status.success(), "{said}\n{rules}");
 }
 
-/// The network namespace of a pod, by the process of its sandbox. Other processes of the pod, such as those of the
-/// container runtime, may end at once.
+/// Opens the network namespace of a pod through its sandbox process. The pod's other processes,
+/// such as those of the container runtime, may exit at any moment.
 fn network_of(pod: &str) -> Option<fs::File> {
     fs::read_dir("/proc").ok()?.flatten().find_map(|process| {
         let read = |file: &str| fs::read_to_string(process.path().join(file)).ok();

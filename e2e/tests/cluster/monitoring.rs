@@ -1,9 +1,10 @@
-//! Tests with Debian's Prometheus in the cluster: it discovers operators, sidecars and banks, and evaluates the chart's
-//! alert rules.
+//! Tests with Debian's Prometheus running in the cluster. It discovers operators, sidecars and
+//! banks, and evaluates the chart's alert rules.
 //!
-//! All times in the rules are divided by one factor ([`CUT`]); nothing else changes. One rule also runs with its
-//! original times, for a fault that lasts from the first of these tests to the last. `e2e/tests/charts/alerts.rs` tests
-//! the original times of all rules with promtool.
+//! All durations in the rules are divided by [`SPEEDUP`], and nothing else is changed. One rule
+//! also runs with its original durations, against a fault that lasts from the first of these tests
+//! to the last. `e2e/tests/e2e/charts/alerts.rs` tests the original durations of all rules with
+//! promtool.
 
 use std::{thread, time::Duration};
 
@@ -29,15 +30,16 @@ const NAMESPACE: &str = "monitoring";
 /// The namespaces in which sidecars are discovered.
 const WATCHED: [&str; 5] = ["bank", "alerts", "tls", "alone", UNCUT];
 
-/// The divisor for the times of the rules.
+/// The factor by which the durations in the alert rules are shortened.
 const CUT: u32 = 20;
 
-/// The namespace with an unreachable backend, for the one alert rule that is tested with its original times. The times of the
-/// other rules are divided by [`CUT`].
+/// The namespace with an unreachable backend, for the one alert rule that is tested with its
+/// original durations.
 const UNCUT: &str = "uncut";
 
-/// A headless Service, whose name resolves to the addresses of its pods. Prometheus finds the pods by DNS, because
-/// Debian's build lacks discovery through the API server.
+/// Returns the manifest of a headless Service, whose name resolves to the addresses of its pods.
+/// Prometheus finds the pods through DNS, because Debian's build lacks Kubernetes service
+/// discovery.
 fn addresses(name: &str, labels: &Value) -> String {
     json!({
         "apiVersion": "v1", "kind": "Service", "metadata": {"name": name},
@@ -46,7 +48,8 @@ fn addresses(name: &str, labels: &Value) -> String {
     .to_string()
 }
 
-/// A scrape job for all pods behind such a Service, as the chart's monitors would define it.
+/// Returns a scrape job for all pods behind a headless Service, as the chart's monitors would
+/// define it.
 fn job(name: &str, service: &str, namespace: &str, port: u16) -> Value {
     json!({
         "job_name": format!("{name}/{namespace}"),
@@ -62,7 +65,7 @@ fn job(name: &str, service: &str, namespace: &str, port: u16) -> Value {
     })
 }
 
-/// The chart's rules, with each range and each `for` divided by [`CUT`].
+/// Returns the chart's alert rules, with each range and each `for` divided by [`SPEEDUP`].
 fn rules() -> Value {
     let mut text = read(&folder("pawl").join("files/alerts.yaml"));
     for minutes in 1..=60 {
@@ -74,25 +77,31 @@ fn rules() -> Value {
     serde_yaml::from_str(&text).unwrap()
 }
 
-/// The chart's rule `PawlBackendDown` with its original times. The additional label keeps its alert apart from that of
-/// the shortened rule.
+/// Returns the chart's rule `PawlBackendDown` with its original durations. An additional label
+/// distinguishes its alert from that of the shortened rule.
 fn uncut_rule() -> Value {
     let rules: Value =
         serde_yaml::from_str(&read(&folder("pawl").join("files/alerts.yaml"))).unwrap();
-    let groups = rules["groups"].as_array().unwrap().iter();
-    let mut rules = groups.flat_map(|group| group["rules"].as_array().unwrap());
-    let rule = rules.find(|rule| rule["alert"] == "PawlBackendDown");
-    let mut rule = rule.unwrap().clone();
+    let mut rule = rules["groups"]
+        .as_array()
+        .unwrap()
+        .iter()
+        .flat_map(|group| group["rules"].as_array().unwrap())
+        .find(|rule| rule["alert"] == "PawlBackendDown")
+        .unwrap()
+        .clone();
     assert!(rule["for"].is_string(), "{rule}");
+
     rule["labels"]["times"] = "uncut".into();
     json!({"groups": [{"name": "uncut", "rules": [rule]}]})
 }
 
-/// Installs Prometheus unless it is installed.
+/// Installs Prometheus, unless it is already installed.
 pub(super) fn install(kube: &Kube) {
     if !kube.get(&["pod", "-n", NAMESPACE, "prometheus"]).is_null() {
         return;
     }
+
     kube.namespace(NAMESPACE);
     let operators =
         json!({"app.kubernetes.io/name": "pawl", "app.kubernetes.io/component": "operator"});
@@ -104,6 +113,7 @@ pub(super) fn install(kube: &Kube) {
     }
     let banks = json!({"app.kubernetes.io/component": "bank"});
     kube.apply(bank::NAMESPACE, &addresses("banks", &banks));
+
     let mut jobs = vec![
         job("operators", "operators", install::NAMESPACE, 4601),
         job("banks", "banks", bank::NAMESPACE, 8080),
@@ -112,6 +122,7 @@ pub(super) fn install(kube: &Kube) {
     // Pods with a manually added sidecar lack Pawl's label.
     kube.apply(FAULTY, &addresses("own", &json!({"watched": "true"})));
     jobs.push(job("own", "own", FAULTY, 4601));
+
     let config = json!({
         "global": {"scrape_interval": "1s", "scrape_timeout": "1s", "evaluation_interval": "1s"},
         "rule_files": ["/etc/prometheus/alerts.json", "/etc/prometheus/uncut.json"],
@@ -126,6 +137,7 @@ pub(super) fn install(kube: &Kube) {
         },
     });
     kube.apply(NAMESPACE, &files.to_string());
+
     let extra = json!({
         "volumes": [
             {"name": "files", "configMap": {"name": "prometheus"}},
@@ -146,12 +158,15 @@ pub(super) fn install(kube: &Kube) {
         &server("prometheus", PROMETHEUS, 9090, &container, &extra),
     );
     kube.ready(NAMESPACE, "prometheus");
+
+    // Start the long-lasting fault for the rule with its original durations.
     let backend = "{redis: {url: 'redis://nowhere:6379/0'}}";
     kube.apply(UNCUT, &policy("down", backend, ""));
     kube.apply(UNCUT, &pod("app", "down", ""));
 }
 
-/// The current result of a query: series with labels (`metric`) and a value.
+/// Returns the current result of a query: a list of series, each with its labels (`metric`) and its
+/// `value`.
 pub(super) fn query(kube: &Kube, expression: &str) -> Vec<Value> {
     let encoded = utf8_percent_encode(expression, NON_ALPHANUMERIC);
     let target = format!("prometheus:9090/api/v1/query?query={encoded}");
@@ -163,25 +178,26 @@ pub(super) fn query(kube: &Kube, expression: &str) -> Vec<Value> {
         .unwrap_or_default()
 }
 
-/// The value of a query with a single result.
+/// Returns the value of a query that has a single result.
 pub(super) fn number(kube: &Kube, expression: &str) -> Option<f64> {
     let result = query(kube, expression);
     result.first()?["value"][1].as_str()?.parse().ok()
 }
 
-/// Waits until the value of a query meets a condition.
+/// Waits until the value of a query meets a condition, and returns the value.
 pub(super) fn until(kube: &Kube, expression: &str, is_wanted: impl Fn(f64) -> bool) -> f64 {
     kube.until(expression, PATIENCE, || {
         number(kube, expression).filter(|value| is_wanted(*value))
     })
 }
 
-/// The alerts that are firing.
+/// Returns the firing alerts that match a label selector.
 pub(super) fn firing(kube: &Kube, selector: &str) -> Vec<Value> {
     query(kube, &format!("ALERTS{{alertstate=\"firing\",{selector}}}"))
 }
 
-/// The number of alerts that fired in the last minute; no value if there were none.
+/// Returns a query for the number of matching alerts that fired in the last minute. The query has
+/// no result if there were none.
 fn fired(selector: &str) -> String {
     format!("count(count_over_time(ALERTS{{alertstate=\"firing\",{selector}}}[1m]))")
 }
@@ -189,7 +205,7 @@ fn fired(selector: &str) -> String {
 /// Waits until an alert is firing or has fired in the last minute.
 pub(super) fn fires(kube: &Kube, selector: &str) {
     until(kube, &fired(selector), |count| count > 0.0);
-    println!("it fires: {selector}");
+    println!("alert fired: {selector}");
 }
 
 pub(super) fn prometheus_finds_both_operators(kube: &Kube) {
@@ -198,6 +214,7 @@ pub(super) fn prometheus_finds_both_operators(kube: &Kube) {
     until(kube, "sum(pawl_operator_leader)", |leaders| {
         (leaders - 1.0).abs() < 0.5
     });
+
     kube.ready(UNCUT, "app");
     let values = "metrics.serviceMonitor.enabled=true,metrics.podMonitor.enabled=true";
     let found = monitored(kube, "pawl", values, "pawl_build_info");
@@ -205,14 +222,15 @@ pub(super) fn prometheus_finds_both_operators(kube: &Kube) {
         found >= 2,
         "the monitors find {found} operators and sidecars"
     );
+
     let silent = format!("namespace=\"{}\"", install::NAMESPACE);
     kube.until("no alert fires", PATIENCE, || {
         firing(kube, &silent).is_empty().then_some(())
     });
 }
 
-/// Requests the metrics at each address that a chart's monitors select, and returns their number. Each selected Service
-/// or pod must have the named port and serve metrics there.
+/// Scrapes every endpoint that a chart's monitors select, and returns the number of endpoints. Each
+/// selected Service or pod must have the named port, and must serve `metric` on it.
 pub(super) fn monitored(kube: &Kube, chart: &str, values: &str, metric: &str) -> usize {
     let objects = Helm::new().objects(chart, &["--set", values]);
     let mut found = 0;
@@ -222,13 +240,15 @@ pub(super) fn monitored(kube: &Kube, chart: &str, values: &str, metric: &str) ->
             Some("PodMonitor") => ("pods", "podMetricsEndpoints"),
             _ => continue,
         };
-        let labels = monitor["spec"]["selector"]["matchLabels"].as_object();
-        let labels = labels.unwrap().iter();
-        let labels: Vec<_> = labels
+
+        let labels: Vec<_> = monitor["spec"]["selector"]["matchLabels"]
+            .as_object()
+            .unwrap()
+            .iter()
             .map(|(name, value)| format!("{name}={}", value.as_str().unwrap()))
             .collect();
         let selector = labels.join(",");
-        // Without a namespace selector, only the monitor's own namespace is used.
+        // Without a namespace selector, a monitor covers only its own namespace.
         let namespace = monitor["metadata"]["namespace"].as_str().unwrap();
         let everywhere = monitor["spec"]["namespaceSelector"]["any"] == true;
         let scope = if everywhere {
@@ -236,12 +256,14 @@ pub(super) fn monitored(kube: &Kube, chart: &str, values: &str, metric: &str) ->
         } else {
             vec!["-n", namespace]
         };
+
         let targets = kube.get(&[&[kind, "-l", &selector], &scope[..]].concat());
         let targets = targets["items"].as_array().unwrap();
         let running = targets.iter().filter(|target| {
             kind == "services"
                 || (is_true(target, "Ready") && target["metadata"]["deletionTimestamp"].is_null())
         });
+
         for target in running {
             for endpoint in monitor["spec"][endpoints].as_array().unwrap() {
                 let port = endpoint["port"].as_str().unwrap();
@@ -258,31 +280,34 @@ pub(super) fn monitored(kube: &Kube, chart: &str, values: &str, metric: &str) ->
     found
 }
 
-/// The answer of a Service or a pod on the port with this name.
+/// Requests `path` from a Service or a pod on the port with the given name, and returns the
+/// response body.
 fn scrape(kube: &Kube, kind: &str, target: &Value, port: &str, path: &str) -> String {
     let spec = &target["spec"];
     let containers = ["initContainers", "containers"].map(|list| spec[list].as_array());
-    let of_containers = containers.into_iter().flatten().flatten();
-    let of_containers = of_containers.filter_map(|container| container["ports"].as_array());
-    let mut ports = of_containers.chain(spec["ports"].as_array()).flatten();
-    let named = ports.find(|one| one["name"] == port);
+    let container_ports = containers
+        .into_iter()
+        .flatten()
+        .flatten()
+        .filter_map(|container| container["ports"].as_array());
+    let mut ports = container_ports.chain(spec["ports"].as_array()).flatten();
+    let named = ports.find(|candidate| candidate["name"] == port);
     let named = named.unwrap_or_else(|| panic!("no port is called {port}: {target}"));
+
     // The API server's proxy accepts the name of a Service's port, but only the number of a pod's.
     let port = if kind == "pods" {
         named["containerPort"].to_string()
     } else {
         port.to_owned()
     };
-    let (namespace, name) = (
-        &target["metadata"]["namespace"],
-        &target["metadata"]["name"],
-    );
-    let (namespace, name) = (namespace.as_str().unwrap(), name.as_str().unwrap());
+
+    let namespace = target["metadata"]["namespace"].as_str().unwrap();
+    let name = target["metadata"]["name"].as_str().unwrap();
     let path = format!("/api/v1/namespaces/{namespace}/{kind}/{name}:{port}/proxy{path}");
     kube.run(&["get", "--raw", &path])
 }
 
-/// The namespace of the faults.
+/// The namespace in which faults are injected.
 const FAULTY: &str = "alerts";
 
 fn alert(name: &str) -> String {
@@ -296,8 +321,8 @@ fn redis(kube: &Kube, name: &str) {
     kube.ready(FAULTY, name);
 }
 
-/// Causes each fault and waits for its alert. The operator's faults are in `faults`, those of certificates in
-/// `secrets`.
+/// Injects each fault and waits for its alert. Faults of the operator are covered in the module
+/// `faults`, and bad certificates of a backend in `secrets`.
 pub(super) fn each_fault_fires_its_alert(kube: &Kube) {
     install(kube);
     kube.namespace(FAULTY);
@@ -306,10 +331,14 @@ pub(super) fn each_fault_fires_its_alert(kube: &Kube) {
     kube.apply(FAULTY, &policy("jobs", backend, "lease: {ttl: 5s}"));
     kube.apply(FAULTY, &pod("one", "jobs", ""));
     kube.apply(FAULTY, &pod("two", "jobs", ""));
-    // A counter's first value is not seen as an increase, so a scrape must precede the fault.
+
+    // Prometheus does not count the first sample of a counter as an increase, so a scrape must
+    // precede the faults.
     let sidecars = "sum(up{job=\"sidecars\",namespace=\"alerts\"})";
     until(kube, sidecars, |up| up > 1.5);
-    // Side by side, because alerts mostly wait. The last one takes the others' server away.
+
+    // These faults run in parallel, because most of the time is spent waiting for alerts. The
+    // backend outage comes afterwards, because it deletes the Redis server that the others use.
     thread::scope(|scope| {
         for cause in [
             applications_that_fail,
@@ -322,15 +351,19 @@ pub(super) fn each_fault_fires_its_alert(kube: &Kube) {
         }
     });
     a_backend_that_fails(kube);
+
     fires(
         kube,
         &format!("namespace=\"{UNCUT}\",times=\"uncut\",alertname=\"PawlBackendDown\""),
     );
+
     for namespace in [FAULTY, UNCUT] {
         kube.run(&["delete", "namespace", namespace, "--wait=false"]);
     }
 }
 
+/// Misuses locks in four ways: overrun leases, a stale fencing token, stuck waiters and too many
+/// held keys.
 fn applications_that_fail(kube: &Kube) {
     let manual = json!({"renew": "manual"});
     for name in ["one", "two"] {
@@ -339,7 +372,7 @@ fn applications_that_fail(kube: &Kube) {
     }
     // These leases are neither renewed nor released.
     fires(kube, &alert("PawlLeasesOverrun"));
-    kube.until("the alert ends", PATIENCE, || {
+    kube.until("the alert resolves", PATIENCE, || {
         firing(kube, &alert("PawlLeasesOverrun"))
             .is_empty()
             .then_some(())
@@ -356,8 +389,8 @@ fn applications_that_fail(kube: &Kube) {
     fires(kube, &alert("PawlStaleWritesRefused"));
 
     hold(kube, FAULTY, "one", "-/key", &json!({"renew": "auto"}));
-    // In the background, each waiter starts before the previous one gives up, so that there is always one while the
-    // first holds.
+    // Each background waiter starts before the previous one gives up, so that there is always a
+    // waiter while pod `one` holds the lock.
     let waiters = "for late in 0 40 80; do (sleep $late; curl -sS -m 50 -o /dev/null -X POST -H 'Content-Type: application/json' \
                    -d '{\"wait\":\"1m\"}' $PAWL_URL/v1/locks/-/key) >/dev/null 2>&1 </dev/null & done";
     kube.exec(FAULTY, "two", waiters).unwrap();
@@ -375,7 +408,7 @@ fn applications_that_fail(kube: &Kube) {
     });
 }
 
-/// A pod that gets the label for injection only after its creation, so it has no sidecar.
+/// Adds the injection label to a pod after its creation, so the pod has no sidecar.
 fn a_pod_without_its_sidecar(kube: &Kube) {
     let late = pod("late", "jobs", "").replace("'true'", "'false'");
     kube.apply(FAULTY, &late);
@@ -391,19 +424,21 @@ fn a_pod_without_its_sidecar(kube: &Kube) {
     fires(kube, "alertname=\"PawlSidecarsMissing\"");
 }
 
-/// Pauses Redis for 1.8 s again and again, so that calls are slow but succeed.
+/// Pauses Redis repeatedly for 1.8 s, so that calls are slow but succeed.
 fn a_backend_that_is_slow(kube: &Kube) {
     redis(kube, "slow");
     let backend = "{redis: {url: 'redis://slow:6379/0'}}";
     kube.apply(FAULTY, &policy("slow", backend, "lease: {ttl: 30s}"));
     kube.apply(FAULTY, &pod("patient", "slow", ""));
     kube.ready(FAULTY, "patient");
+
     let pauses = "exec 3<>/dev/tcp/slow/6379; for _ in $(seq 60); do printf 'CLIENT PAUSE 1800 ALL\\r\\n' >&3; sleep 2; done";
-    // Between two pauses there is time for one or two calls, so that most are slow.
+    // Only one or two calls fit between two pauses, so most calls are slow.
     let callers = "for n in $(seq 400); do curl -sS -m 5 -o /dev/null -X POST $PAWL_URL/v1/locks/slow/$n; sleep 0.1; done";
     let both =
         format!("({pauses}) >/dev/null 2>&1 </dev/null & ({callers}) >/dev/null 2>&1 </dev/null &");
     kube.exec(FAULTY, "patient", &both).unwrap();
+
     fires(kube, &alert("PawlBackendSlow"));
     kube.run(&[
         "delete",
@@ -416,12 +451,14 @@ fn a_backend_that_is_slow(kube: &Kube) {
     ]);
 }
 
-/// A pod with a manually added sidecar mounts the policy's file by `subPath`, which the kubelet never updates.
+/// Adds a sidecar to a pod manually and mounts the policy file with `subPath`, which the kubelet
+/// never updates.
 fn a_sidecar_with_an_old_policy(kube: &Kube) {
     let injected = kube.get(&["pod", "-n", FAULTY, "one"]);
     let image = injected["spec"]["initContainers"][0]["image"].as_str();
     let backend = "{redis: {url: 'redis://redis:6379/0'}}";
     kube.apply(FAULTY, &policy("old", backend, "lease: {ttl: 5s}"));
+
     let map = kube.until("the policy is rendered", PATIENCE, || {
         let map = kube.get(&["configmap", "-n", FAULTY, "pawl-policy-old"]);
         map["data"].is_object().then_some(map)
@@ -441,12 +478,13 @@ fn a_sidecar_with_an_old_policy(kube: &Kube) {
     kube.apply(FAULTY, &pod("in-sync", "old", ""));
     kube.ready(FAULTY, "by-hand");
     kube.ready(FAULTY, "in-sync");
+
     kube.apply(FAULTY, &policy("old", backend, "lease: {ttl: 6s}"));
     fires(kube, &alert("PawlPolicyNotPropagated"));
     kube.run(&["delete", "pod", "-n", FAULTY, "by-hand"]);
 }
 
-/// The webhook has a certificate from a Secret that nobody renews.
+/// Gives the webhook a short-lived certificate from a Secret that nothing rotates.
 fn a_certificate_that_expires_soon(kube: &Kube) {
     let authority = Authority::new("webhook");
     let name = format!("pawl-webhook.{}.svc", install::NAMESPACE);
@@ -456,6 +494,7 @@ fn a_certificate_that_expires_soon(kube: &Kube) {
         ("tls.key", identity.key.as_str()),
     ];
     kube.apply(install::NAMESPACE, &secret("short", &data));
+
     let bundle = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(bundle.path(), authority.certificate()).unwrap();
     let bundle = format!(
@@ -469,7 +508,7 @@ fn a_certificate_that_expires_soon(kube: &Kube) {
         "--wait",
         "--timeout",
         "3m",
-        // The webhook's caBundle belongs to the operator until now.
+        // Until now, the operator has owned the webhook's `caBundle` field.
         "--force-conflicts",
         "--set",
         values,
@@ -478,15 +517,18 @@ fn a_certificate_that_expires_soon(kube: &Kube) {
     ];
     kube.helm(&[&upgrade[..], &options[..]].concat())
         .unwrap_or_else(|error| panic!("helm upgrade: {error}"));
+
     fires(kube, "alertname=\"PawlCertificateExpiring\"");
+
     install::install(kube);
-    kube.until("the alert ends", PATIENCE, || {
+    kube.until("the alert resolves", PATIENCE, || {
         firing(kube, "alertname=\"PawlCertificateExpiring\"")
             .is_empty()
             .then_some(())
     });
 }
 
+/// Deletes the Redis server, and starts it again once the alerts have fired.
 fn a_backend_that_fails(kube: &Kube) {
     kube.run(&[
         "delete",
@@ -497,13 +539,15 @@ fn a_backend_that_fails(kube: &Kube) {
         "--grace-period=0",
         "--force",
     ]);
+
     for name in ["PawlLeasesLost", "PawlBackendFailing", "PawlBackendDown"] {
         kube.until(name, PATIENCE, || {
             acquire(kube, FAULTY, "two", "-/other", &json!({}));
             number(kube, &fired(&alert(name))).filter(|count| *count > 0.0)
         });
-        println!("it fires: {name}");
+        println!("alert fired: {name}");
     }
+
     redis(kube, "redis");
     granted(kube, FAULTY, "one", "-/after", &json!({"renew": "manual"}));
 }

@@ -1,4 +1,4 @@
-//! Tests of passwords and certificates that change while a sidecar uses them, without a restart (N4).
+//! Tests of passwords and certificates that change while a sidecar uses them, without a restart.
 
 use base64::{Engine as _, prelude::BASE64_STANDARD};
 use pawl_e2e::{
@@ -14,6 +14,7 @@ use super::{
     monitoring,
 };
 
+/// Returns the JSON manifest of a Secret with the given keys and values.
 pub(super) fn secret(name: &str, data: &[(&str, &str)]) -> String {
     let data: serde_json::Map<_, _> = data
         .iter()
@@ -23,7 +24,8 @@ pub(super) fn secret(name: &str, data: &[(&str, &str)]) -> String {
         .to_string()
 }
 
-/// Sends a command to the Redis of the namespace.
+/// Sends a command to the namespace's Redis server from the pod `app`, and asserts that it
+/// succeeds.
 fn redis(kube: &Kube, namespace: &str, password: &str, command: &str) {
     let script = format!(
         r"exec 3<>/dev/tcp/redis/6379; printf 'AUTH {password}\r\n{command}\r\n' >&3; read -r -t 5 a <&3; read -r -t 5 b <&3; echo $a $b"
@@ -43,7 +45,8 @@ fn has_not_restarted(kube: &Kube, namespace: &str) {
     );
 }
 
-/// Both passwords are valid for some time, as in an ordinary rotation. The lock that is held meanwhile is kept.
+/// As in a normal rotation, both passwords are valid for a while. A lock that is held during the
+/// rotation is not lost.
 pub(super) fn a_rotated_password_is_used_without_a_restart(kube: &Kube) {
     let namespace = "rotation";
     kube.namespace(namespace);
@@ -58,6 +61,7 @@ pub(super) fn a_rotated_password_is_used_without_a_restart(kube: &Kube) {
         namespace,
         &policy("jobs", backend, "lease: {ttl: 20s, maxTtl: 60s}"),
     );
+
     kube.ready(namespace, "redis");
     kube.apply(namespace, &pod("app", "jobs", ""));
     kube.ready(namespace, "app");
@@ -66,12 +70,13 @@ pub(super) fn a_rotated_password_is_used_without_a_restart(kube: &Kube) {
     redis(kube, namespace, "one", "ACL SETUSER default >two");
     kube.apply(namespace, &secret("redis", &[("password", "two")]));
     let mut tries = 0;
-    kube.until("the kubelet mounts the new password", PATIENCE, || {
+    kube.until("the new password is used", PATIENCE, || {
         tries += 1;
-        // Removing the old password affects only new connections, so a new connection shows which password the sidecar
-        // uses.
+        // Removing the old password affects only new connections, so force the sidecar to
+        // reconnect. This shows which password it uses.
         redis(kube, namespace, "two", "ACL SETUSER default <one");
         redis(kube, namespace, "two", "CLIENT KILL TYPE normal SKIPME yes");
+
         let start = kube.now();
         let good = loop {
             let grant = acquire(
@@ -89,19 +94,23 @@ pub(super) fn a_rotated_password_is_used_without_a_restart(kube: &Kube) {
                 break false;
             }
         };
+
+        // If the kubelet has not mounted the new password yet, allow the old one again.
         if !good {
             redis(kube, namespace, "two", "ACL SETUSER default >one");
         }
         good.then_some(())
     });
-    println!("the new password was used at try {tries}");
+    println!("the new password was used on attempt {tries}");
+
     let log = kube.log(namespace, "app");
     assert!(!log.contains("event: lost"), "{log}");
     has_not_restarted(kube, namespace);
+
     kube.run(&["delete", "namespace", namespace, "--wait=false"]);
 }
 
-/// Starts a Redis that accepts only TLS, with this identity, and replaces the previous one.
+/// Starts a TLS-only Redis server with the given identity, in place of any previous one.
 fn redis_with(kube: &Kube, namespace: &str, identity: &Identity) {
     kube.run(&[
         "delete",
@@ -113,6 +122,7 @@ fn redis_with(kube: &Kube, namespace: &str, identity: &Identity) {
         "--force",
         "--ignore-not-found",
     ]);
+
     let data = [
         ("tls.crt", identity.certificate.as_str()),
         ("tls.key", identity.key.as_str()),
@@ -126,7 +136,8 @@ fn redis_with(kube: &Kube, namespace: &str, identity: &Identity) {
         "volumeMounts": [{"name": "tls", "mountPath": "/tls"}],
     });
     let extra = json!({"volumes": [{"name": "tls", "secret": {"secretName": "redis-tls"}}]});
-    kube.until("the old one is gone", PATIENCE, || {
+
+    kube.until("the old pod is gone", PATIENCE, || {
         kube.get(&["pod", "-n", namespace, "redis"])
             .is_null()
             .then_some(())
@@ -135,20 +146,23 @@ fn redis_with(kube: &Kube, namespace: &str, identity: &Identity) {
     kube.ready(namespace, "redis");
 }
 
-/// N4: a certificate that has expired, is for another name, or was issued by an unknown authority is refused with the
-/// reason, and there is no fallback to plain text. A new authority works as soon as it is trusted.
+/// A certificate that has expired, is for another name, or was issued by an unknown authority is
+/// refused with the reason, and there is no fallback to plaintext. A new authority works as soon as
+/// it is trusted.
 pub(super) fn a_bad_certificate_is_refused_and_a_new_authority_trusted_without_a_restart(
     kube: &Kube,
 ) {
     let namespace = "tls";
     let name = "redis";
     kube.namespace(namespace);
-    let (first, second) = (Authority::new("first"), Authority::new("second"));
+    let first = Authority::new("first");
+    let second = Authority::new("second");
     kube.apply(
         namespace,
         &secret("authority", &[("ca.crt", &first.certificate())]),
     );
     redis_with(kube, namespace, &first.issue(&[name], false));
+
     let backend = "{redis: {url: 'rediss://redis:6379/0', tls: {caSecretRef: {name: authority}}}}";
     kube.apply(namespace, &policy("jobs", backend, "lease: {ttl: 10s}"));
     kube.apply(namespace, &pod("app", "jobs", ""));
@@ -168,6 +182,7 @@ pub(super) fn a_bad_certificate_is_refused_and_a_new_authority_trusted_without_a
         });
         println!("{what}: {}", answer["detail"]);
     };
+
     redis_with(kube, namespace, &first.issue(&[name], true));
     refused("an expired certificate is refused", "certificate_expired");
     redis_with(kube, namespace, &first.issue(&["another.example"], false));
@@ -177,17 +192,20 @@ pub(super) fn a_bad_certificate_is_refused_and_a_new_authority_trusted_without_a
         "a certificate of another authority is refused",
         "unknown_ca",
     );
+
     monitoring::install(kube);
     kube.until("the alert fires", PATIENCE, || {
         acquire(kube, namespace, "app", "-/key", &short);
         let alert = format!("namespace=\"{namespace}\",alertname=\"PawlBackendMisconfigured\"");
         (!monitoring::firing(kube, &alert).is_empty()).then_some(())
     });
+
     kube.apply(
         namespace,
         &secret("authority", &[("ca.crt", &second.certificate())]),
     );
     granted(kube, namespace, "app", "-/key", &short);
     has_not_restarted(kube, namespace);
+
     kube.run(&["delete", "namespace", namespace, "--wait=false"]);
 }

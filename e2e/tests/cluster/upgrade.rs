@@ -1,4 +1,4 @@
-//! S16: `helm upgrade` of the chart, while locks are acquired and pods are created.
+//! Tests `helm upgrade` of the chart while locks are being acquired and pods are being created.
 
 use std::{
     sync::atomic::{AtomicBool, Ordering},
@@ -13,7 +13,7 @@ use super::{
     monitoring,
 };
 
-/// Names and restart counts of the bank's pods and sidecars.
+/// Returns the UID of each of the bank's pods, with the restart count of its sidecar.
 fn pods(kube: &Kube) -> Vec<String> {
     let label = "app.kubernetes.io/component=bank";
     let list = kube.get(&["pods", "-n", bank::NAMESPACE, "-l", label]);
@@ -30,16 +30,16 @@ pub(super) fn the_chart_is_upgraded_under_load(kube: &Kube) {
     monitoring::install(kube);
     install::install(kube);
     bank::install(kube, "sidecar", 2);
-    kube.until("deductions run", PATIENCE, || {
+
+    kube.until("deductions succeed", PATIENCE, || {
         bank::metric(kube, "bank_deductions_total").filter(|count| *count > 20.0)
     });
-    let before = (
-        pods(kube),
-        bank::metric(kube, "bank_expected_balance").unwrap(),
-    );
+    let pods_before = pods(kube);
+    let balance_before = bank::metric(kube, "bank_expected_balance").unwrap();
 
     let is_over = AtomicBool::new(false);
     let made = thread::scope(|scope| {
+        // Keep the webhook busy with dry runs of pod creations, none of which may fail.
         let reviews = scope.spawn(|| {
             let mut made = 0;
             while !is_over.load(Ordering::Relaxed) {
@@ -58,11 +58,12 @@ pub(super) fn the_chart_is_upgraded_under_load(kube: &Kube) {
             }
             made
         });
-        // Changes the webhook's configuration and replaces the operator's pods.
+
+        // These values change the webhook's configuration and replace the operator's pods.
         let values =
             "operator.replicas=2,webhook.timeoutSeconds=9,operator.podAnnotations.upgraded=yes";
         kube.release("pawl", &folder("pawl"), install::NAMESPACE, values, "");
-        // All pods of the operator are replaced, and its certificates too.
+        // A restart replaces all operator pods again, and with them their certificates.
         let deployment = "deployment/pawl-operator";
         kube.run(&["rollout", "restart", "-n", install::NAMESPACE, deployment]);
         kube.run(&[
@@ -73,26 +74,33 @@ pub(super) fn the_chart_is_upgraded_under_load(kube: &Kube) {
             deployment,
             "--timeout=120s",
         ]);
+
         is_over.store(true, Ordering::Relaxed);
         reviews.join().unwrap()
     });
-    println!("{made} pods were reviewed during the upgrade and a restart, none in vain");
+    println!("{made} pods were reviewed during the upgrade and a restart, all successfully");
     assert!(made > 10, "{made}");
 
-    assert_eq!(pods(kube), before.0, "the upgrade touched the pods");
-    kube.until("deductions go on", PATIENCE, || {
-        bank::metric(kube, "bank_expected_balance").filter(|now| *now < before.1 - 0.5)
+    assert_eq!(
+        pods(kube),
+        pods_before,
+        "the upgrade replaced or restarted pods"
+    );
+    kube.until("deductions continue", PATIENCE, || {
+        bank::metric(kube, "bank_expected_balance").filter(|now| *now < balance_before - 0.5)
     });
-    let lost = kube.until("the bank answers", PATIENCE, || {
+    let lost = kube.until("the bank responds", PATIENCE, || {
         bank::metric(kube, "bank_lost_updates_total")
     });
     assert!(lost.abs() < 0.5, "{lost} updates were lost");
     let lost = "sum(pawl_leases_lost_total{namespace=\"bank\",reason!=\"draining\"}) or vector(0)";
     monitoring::until(kube, lost, |lost| lost.abs() < 0.5);
-    kube.until("the status follows", PATIENCE, || {
+
+    kube.until("the status is up to date", PATIENCE, || {
         let policies = kube.get(&["lockpolicies", "-n", bank::NAMESPACE]);
         let pods = &policies["items"][0]["status"]["pods"];
         (pods["current"] == 2 && pods["ready"] == 2).then_some(())
     });
+
     bank::uninstall(kube);
 }

@@ -1,7 +1,8 @@
-//! Tests of the charts: refused values, rendered objects, generated documentation, and the reaction of a real API
-//! server.
+//! Tests of the Helm charts: the validation of values, the rendered objects, the generated
+//! documentation, and the behaviour on a real API server.
 //!
-//! They need helm and promtool, those in `server` an API server too: `make needs` installs all. `make bless` regenerates the golden files.
+//! These tests need helm and promtool, and those in `server` also need an API server. `make needs`
+//! installs all three. `make bless` regenerates the golden files.
 
 mod alerts;
 mod definition;

@@ -1,5 +1,5 @@
-//! Tests the Grafana dashboard with a real Prometheus that scrapes real sidecars: each query is valid, and returns data
-//! after some locks.
+//! Tests the Grafana dashboard against a real Prometheus that scrapes real sidecars. Each query
+//! must be valid, and must return data after some lock traffic.
 
 use std::time::Duration;
 
@@ -15,16 +15,21 @@ use pawl_e2e::{
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
-/// How long a query may return no data.
+/// How long to wait until every query returns data.
 const PATIENCE: Duration = Duration::from_secs(60);
 
-/// The queries of the panels, by row, panel and expression, with Grafana's variables replaced.
+/// Returns the dashboard's queries as `(row title, panel title, expression)`, with Grafana's
+/// variables replaced.
 fn queries() -> Vec<(String, String, String)> {
     let text = read(&folder("pawl").join("files/dashboard.json"));
     let dashboard: Value = serde_json::from_str(&text).expect("valid JSON");
+
     let mut row = String::new();
     let mut queries = Vec::new();
-    for panel in dashboard["panels"].as_array().expect("it has panels") {
+    for panel in dashboard["panels"]
+        .as_array()
+        .expect("the dashboard has panels")
+    {
         let title = panel["title"]
             .as_str()
             .expect("a panel has a title")
@@ -33,12 +38,14 @@ fn queries() -> Vec<(String, String, String)> {
             row = title;
             continue;
         }
+
         assert!(
             panel["description"]
                 .as_str()
                 .is_some_and(|text| text.ends_with('.')),
             "{title}"
         );
+
         for target in panel["targets"].as_array().expect("a panel has targets") {
             let expression = target["expr"].as_str().expect("a target has an expression");
             let expression = expression
@@ -52,6 +59,7 @@ fn queries() -> Vec<(String, String, String)> {
             queries.push((row.clone(), title.clone(), expression));
         }
     }
+
     assert!(queries.len() > 20, "only {} queries", queries.len());
     queries
 }
@@ -69,12 +77,14 @@ async fn each_query_of_the_dashboard_returns_data_after_some_locks() {
         Sidecar::start_as("a", &spec).await,
         Sidecar::start_as("b", &spec).await,
     ];
+
     let target = |sidecar: &Sidecar, pod| Target {
         address: sidecar.admin,
         labels: vec![("namespace", "shop"), ("pod", pod)],
     };
     let prometheus =
         PrometheusServer::start(&[target(&sidecars[0], "a"), target(&sidecars[1], "b")]).await;
+
     let mut pending: Vec<_> = queries()
         .into_iter()
         .filter(|(row, ..)| row != "Operator")
@@ -84,34 +94,39 @@ async fn each_query_of_the_dashboard_returns_data_after_some_locks() {
     while !pending.is_empty() {
         traffic(&sidecars, &redis, rounds).await;
         rounds += 1;
+
         let mut left = Vec::new();
         for (row, title, expression) in pending {
-            let shown = prometheus.query(&expression).await;
-            let shown =
-                shown.unwrap_or_else(|error| panic!("{row}, {title}: {expression}: {error}"));
-            // A quantile without data is NaN, which the panel does not show.
-            if !shown.iter().any(|series| series["value"][1] != "NaN") {
+            let results = prometheus
+                .query(&expression)
+                .await
+                .unwrap_or_else(|error| panic!("{row}, {title}: {expression}: {error}"));
+            // A quantile without data is NaN, which the panel does not display.
+            if !results.iter().any(|series| series["value"][1] != "NaN") {
                 left.push((row, title, expression));
             }
         }
         pending = left;
+
         assert!(
             start.elapsed() < PATIENCE,
-            "these show nothing: {pending:#?}"
+            "these queries return no data: {pending:#?}"
         );
         sleep(Duration::from_millis(200)).await;
     }
-    // Also checks that some values match the operations.
+
+    // Check that some of the values are consistent with the traffic.
     let number = async |expression: &str| {
         let series = prometheus
             .query(expression)
             .await
-            .expect("it is understood");
+            .expect("the query is valid");
         series[0]["value"][1]
             .as_str()
             .and_then(|text| text.parse::<f64>().ok())
             .unwrap_or(f64::NAN)
     };
+
     let sidecars = number("count(pawl_build_info{component=\"sidecar\"})").await;
     assert!((sidecars - 2.0).abs() < f64::EPSILON, "{sidecars}");
     assert!(number("sum(pawl_lock_acquires_total{result=\"granted\"})").await >= 2.0);
@@ -120,20 +135,22 @@ async fn each_query_of_the_dashboard_returns_data_after_some_locks() {
     assert!(number("sum(pawl_backend_errors_total)").await >= 1.0);
 }
 
-/// No operator is running (the cluster tests have one), so this only checks that the queries are valid and their
-/// metrics documented.
+/// No operator runs here, unlike in the cluster tests. So this test only checks that the queries
+/// are valid and that their metrics are documented.
 #[tokio::test]
 async fn each_query_about_the_operator_is_valid() {
     let prometheus = PrometheusServer::start(&[]).await;
     let documented = read(&root().join("docs/metrics.md"));
+
     let mut asked = 0;
     for (row, title, expression) in queries() {
         if row == "Operator" {
             let understood = prometheus.query(&expression).await;
             assert!(understood.is_ok(), "{title}: {expression}: {understood:?}");
+
             let (_, name) = expression
                 .split_once("pawl_operator_")
-                .expect("it is about it");
+                .expect("the query uses an operator metric");
             let end = name.find(|c: char| !c.is_ascii_lowercase() && c != '_');
             let name = &name[..end.unwrap_or(name.len())];
             let name = name.strip_suffix("_bucket").unwrap_or(name);
@@ -144,14 +161,23 @@ async fn each_query_about_the_operator_is_valid() {
             asked += 1;
         }
     }
+
     assert!(asked >= 4, "only {asked} queries");
 }
 
-/// Locks that are acquired, waited for, fenced and lost, and a server that does not answer for some time.
+/// Generates one round of traffic: locks are acquired, waited for, fenced and lost. In the first
+/// round, the server also stops responding for a while.
 async fn traffic(sidecars: &[Sidecar; 2], redis: &RedisServer, round: usize) {
     let path = Sidecar::lock("account/42");
-    let mut a = sidecars[0].connect().await.expect("it listens");
-    let mut b = sidecars[1].connect().await.expect("it listens");
+    let mut a = sidecars[0]
+        .connect()
+        .await
+        .expect("the sidecar is listening");
+    let mut b = sidecars[1]
+        .connect()
+        .await
+        .expect("the sidecar is listening");
+
     let give_back = async {
         let first = a.acquire(&path, "").await;
         sleep(Duration::from_millis(100)).await;
@@ -164,6 +190,7 @@ async fn traffic(sidecars: &[Sidecar; 2], redis: &RedisServer, round: usize) {
         b.acquire(&path, "").await
     };
     let ((), second) = tokio::join!(give_back, wait_for_it);
+
     if let Ok(lease) = second {
         let fence = format!("/v1/fences/{POLICY}/account/42");
         let newest = json!({"fencingToken": lease.token}).to_string();
@@ -172,11 +199,14 @@ async fn traffic(sidecars: &[Sidecar; 2], redis: &RedisServer, round: usize) {
         let _ = a.send(Method::POST, &fence, newest).await;
         let _ = a.send(Method::POST, &fence, stale).await;
     }
+
     // This lease is not renewed, so it is lost after its ttl.
     let manual = r#"{"renew":"manual","ttl":"200ms"}"#;
     let _ = a.acquire(&Sidecar::lock("left/behind"), manual).await;
-    // This lease is renewed.
+
+    // The sidecar keeps renewing this lease.
     let _ = b.acquire(&Sidecar::lock("kept"), "").await;
+
     if round == 0 {
         redis.pause();
         let _ = a

@@ -1,4 +1,4 @@
-//! Generates the pages of flags from the help that clap prints for each program.
+//! Generates the flag reference pages from each program's `--help` output.
 
 use std::{fmt::Write as _, process::Command};
 
@@ -10,7 +10,7 @@ fn help(command: &str) -> String {
     let mut words = command.split(' ');
     let program = programs::find(words.next().unwrap()).expect("build the workspace's programs");
 
-    // The help shows the values of variables that are set.
+    // The help text includes the values of environment variables that are set.
     let output = Command::new(program)
         .env_clear()
         .args(words)
@@ -65,7 +65,7 @@ fn golden_flags_for_users() {
     expect_file![root().join("docs/flags.md")].assert_eq(&page);
 }
 
-/// Users set the operator's flags through the chart.
+/// The operator's flags are on the developers' page, because users set them through the chart.
 #[test]
 fn golden_flags_for_developers() {
     let commands = ["pawl-operator", "pawl-operator check-webhook", "pawl-demo"];

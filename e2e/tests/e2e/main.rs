@@ -1,4 +1,7 @@
-//! Tests of several processes, in one program, because each one links the sidecar, the operator and their libraries.
+//! End-to-end tests that run several processes.
+//!
+//! They share one test binary, because each separate binary would have to link the sidecar, the
+//! operator and their dependencies again.
 
 #![allow(
     clippy::unwrap_used,

@@ -1,7 +1,9 @@
-//! Tests of the operator as a process with a real API server, which calls its webhook. The chart is installed, and the
-//! operator has only the chart's permissions. Pods are objects whose status has the addresses of sidecar processes. The
-//! tests do the work of the kubelet: they update mounts when the pod changes. `tests/cluster.rs` has tests with real
-//! pods.
+//! Tests of the operator process against a real API server, which also calls its webhook.
+//!
+//! The chart is installed, and the operator has only the permissions that the chart grants. There
+//! is no kubelet. A pod is just an object whose status points to a local sidecar process, and the
+//! tests update its mounted policies whenever the pod changes. The tests in `tests/cluster` use
+//! real pods.
 
 mod certificates;
 mod injection;

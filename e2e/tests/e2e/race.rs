@@ -1,4 +1,5 @@
-//! Tests `make race` with the real sidecar on every backend, and with faults that must not lose money.
+//! Tests the demo behind `make race` with the real sidecar: on every backend, and under faults that
+//! must not lose money.
 
 use std::{
     fs,
@@ -23,12 +24,13 @@ use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 use tempfile::TempDir;
 
-/// Timeout for a race, on a busy machine.
+/// The timeout for a race. It is generous, for busy machines.
 const PATIENCE: Duration = Duration::from_secs(240);
 
-/// A running race.
+/// A running `pawl-demo race` process, which is killed on drop.
 struct Race {
     child: Child,
+    /// The directory for the report, the logs and the captured output.
     out: TempDir,
 }
 
@@ -37,6 +39,7 @@ impl Race {
         let out = TempDir::with_prefix("pawl-race-").unwrap();
         let demo = beside("pawl-demo");
         let sidecar = beside("pawl-sidecar");
+
         let mut command = Command::new(&demo);
         command.args(["race", "--backend", backend, "--out", path(out.path())]);
         command
@@ -49,21 +52,22 @@ impl Race {
                 fs::File::options()
                     .create(true)
                     .append(true)
-                    .open(out.path().join("said"))
+                    .open(out.path().join("output"))
                     .unwrap(),
             );
         }
+
         let child = command.spawn().unwrap();
         Self { child, out }
     }
 
-    /// Its output so far.
+    /// Returns what the process has written to stdout and stderr so far.
     fn said(&self) -> String {
-        fs::read_to_string(self.out.path().join("said")).unwrap_or_default()
+        fs::read_to_string(self.out.path().join("output")).unwrap_or_default()
     }
 
-    /// Waits until the large round with the sidecars' locks is in progress: some deductions are complete, and at least
-    /// six are still to come, one after another.
+    /// Waits until the large round that uses the sidecars' locks is in progress. Some deductions
+    /// are then complete, and at least six will still follow, one after another.
     fn until_it_locks(&self) {
         let log = self.out.path().join("logs/bank-sidecar-1.log");
         wait_for("the round under locks", || {
@@ -72,6 +76,7 @@ impl Race {
                 .split("url=\"http://")
                 .nth(1)
                 .and_then(|rest| rest.split('"').next());
+
             let overview = bank
                 .and_then(|bank| get(bank, "/api/overview"))
                 .unwrap_or_default();
@@ -85,14 +90,16 @@ impl Race {
         });
     }
 
-    /// The process ids of its sidecars.
+    /// Returns the process IDs of the sidecars that the race has started.
     fn sidecars(&self) -> Vec<Pid> {
         let parent = format!(" {} ", self.child.id());
         let pids = fs::read_dir("/proc").unwrap();
         let pids = pids.filter_map(|entry| entry.ok()?.file_name().to_str()?.parse::<i32>().ok());
+
         let ours = pids.filter(|pid| {
             let read =
                 |name: &str| fs::read_to_string(format!("/proc/{pid}/{name}")).unwrap_or_default();
+            // In `stat`, the command name is followed by a one-letter state and the parent's ID.
             let stat = read("stat");
             let after_name = stat.rsplit_once(')').map_or("", |(_, rest)| rest);
             read("comm").starts_with("pawl-sidecar")
@@ -103,11 +110,12 @@ impl Race {
         ours.filter_map(Pid::from_raw).collect()
     }
 
-    /// Its exit code and `race.json`.
+    /// Waits for the race to exit. Returns its exit code, its `race.json` and its output.
     fn ended(mut self) -> (i32, Value, String) {
-        wait_for("the race to end", || {
+        wait_for("the race to exit", || {
             self.child.try_wait().unwrap().is_some()
         });
+
         let code = self.child.wait().unwrap().code().unwrap_or(-1);
         let said = self.said();
         let report = fs::read_to_string(self.out.path().join("race.json"));
@@ -118,7 +126,7 @@ impl Race {
 
 impl Drop for Race {
     fn drop(&mut self) {
-        // Both fail only if it has ended already. Its children end with it.
+        // Both calls fail only if the process has already exited. Its children exit with it.
         let _ = self.child.kill();
         let _ = self.child.wait();
     }
@@ -130,13 +138,13 @@ fn wait_for(what: &str, mut condition: impl FnMut() -> bool) {
     while !condition() {
         assert!(
             clock.now().saturating_since(asked) < PATIENCE,
-            "waited for {what} in vain"
+            "timed out waiting for {what}"
         );
         thread::sleep(Duration::from_millis(10));
     }
 }
 
-/// The JSON at a path of a bank, if it answers.
+/// Fetches JSON from the bank at the address `bank`. Returns `None` if the request fails.
 fn get(bank: &str, path: &str) -> Option<Value> {
     let mut socket = TcpStream::connect(bank).ok()?;
     write!(
@@ -144,6 +152,7 @@ fn get(bank: &str, path: &str) -> Option<Value> {
         "GET {path} HTTP/1.1\r\nHost: {bank}\r\nConnection: close\r\n\r\n"
     )
     .ok()?;
+
     let mut answer = String::new();
     socket.read_to_string(&mut answer).ok()?;
     serde_json::from_str(answer.split_once("\r\n\r\n")?.1).ok()
@@ -153,7 +162,7 @@ fn path(path: &Path) -> &str {
     path.to_str().unwrap()
 }
 
-/// A program that was built with this test.
+/// Returns the path of a program that was built along with this test.
 fn beside(name: &str) -> PathBuf {
     let test = std::env::current_exe().unwrap();
     let binary = test.ancestors().nth(2).unwrap().join(name);
@@ -165,9 +174,10 @@ fn beside(name: &str) -> PathBuf {
     binary
 }
 
-/// Runs the race, which must pass.
+/// Runs the race on `backend`, and asserts that it passes and reports the backend as `kind`.
 fn passes(backend: &str, kind: &str) {
     let (code, report, said) = Race::start(backend, &[]).ended();
+
     assert_eq!(code, 0, "{said}");
     assert_eq!(report["backend"], kind);
     assert_eq!(report["failures"], Value::Array(vec![]), "{said}");
@@ -240,11 +250,13 @@ mod on_real_servers {
         passes(&backend, "redis");
     }
 
-    /// Causes a fault while deductions run under locks. No update may be lost, and all possible deductions must be paid.
+    /// Injects a fault while deductions are running under locks. Asserts that no update is lost,
+    /// and that every deduction that the balance covers is paid.
     fn loses_nothing(backend: &str, fault: impl FnOnce(&Race)) {
         let race = Race::start(backend, &["--think", "60ms"]);
         race.until_it_locks();
         fault(&race);
+
         let (code, report, said) = race.ended();
         assert_eq!(code, 0, "{said}");
         let rows = report["acts"]["race"].as_array().unwrap().iter();
@@ -257,23 +269,25 @@ mod on_real_servers {
                 "{said}"
             );
         }
-        // The fault had an effect: a deduction had to wait for a ttl or for the server.
+
+        // Check that the fault had an effect: some deduction had to wait for a ttl or for the
+        // server.
         let slowest = locked
             .iter()
             .filter_map(|row| row["p99Ms"].as_f64())
             .fold(0.0, f64::max);
-        assert!(slowest > 3000.0, "the fault hit nobody: {said}");
+        assert!(slowest > 3000.0, "the fault delayed no deduction: {said}");
     }
 
     #[test]
     fn killed_sidecars_lose_nothing() {
         let server = RedisServer::start(RedisOptions::default());
         loses_nothing(&server.url(), |race| {
-            // All sidecars, so that the holder's is among them.
+            // Kill all sidecars, so that the holder's is among them.
             for pid in race.sidecars() {
                 kill_process(pid, Signal::KILL).unwrap();
             }
-            wait_for("them to be started again", || {
+            wait_for("the sidecars to restart", || {
                 race.said().contains("starting it again")
             });
         });
@@ -305,6 +319,7 @@ mod on_real_servers {
                 resume();
             });
         };
+
         let redis = || {
             let server = RedisServer::start(RedisOptions::default());
             stopped(&server.url(), &|| server.pause(), &|| server.resume());
@@ -325,6 +340,7 @@ mod on_real_servers {
             let url = server.url().replace("//", "//postgres@");
             stopped(&url, &|| server.pause(), &|| server.resume());
         };
+
         thread::scope(|scope| {
             scope.spawn(redis);
             scope.spawn(redlock);

@@ -1,40 +1,43 @@
-//! Tests every recipe of `docs/recipes`, in each language, with a real sidecar.
+//! Tests every recipe in `docs/recipes`, in each language, against a real sidecar.
 
 pub(crate) mod clients;
 pub(crate) mod program;
 pub(crate) mod stories;
 
 use program::Language;
+use stories::{cron_singleton, fenced_write, leader_election, migration_lock};
 
+/// Defines a module for each language, with one test for each recipe.
 macro_rules! in_each_language {
     ($($language:ident => $variant:ident),*) => {$(
         mod $language {
-            use super::{Language, stories};
+            use super::Language;
 
             #[tokio::test]
             async fn cron_singleton_runs_one_at_a_time() {
-                stories::cron_singleton(Language::$variant).await;
+                super::cron_singleton(Language::$variant).await;
             }
 
             #[tokio::test]
             async fn leader_election_has_one_leader_and_a_successor() {
-                stories::leader_election(Language::$variant).await;
+                super::leader_election(Language::$variant).await;
             }
 
             #[tokio::test]
             async fn migration_lock_migrates_once() {
-                stories::migration_lock(Language::$variant).await;
+                super::migration_lock(Language::$variant).await;
             }
 
             #[tokio::test]
-            async fn fenced_write_refuses_a_late_one() {
-                stories::fenced_write(Language::$variant).await;
+            async fn fenced_write_rejects_a_stale_write() {
+                super::fenced_write(Language::$variant).await;
             }
         }
     )*};
 }
 in_each_language!(python => Python, javascript => JavaScript, go => Go, java => Java);
 
+/// Defines a module for each language, with the tests of its client file.
 macro_rules! with_each_client_file {
     ($($language:ident => $variant:ident),*) => {
         mod client_file {
@@ -50,7 +53,7 @@ macro_rules! with_each_client_file {
                 }
 
                 #[tokio::test]
-                async fn reports_a_loss_at_once_after_the_event() {
+                async fn reports_a_loss_immediately_after_the_lost_event() {
                     clients::reports_a_loss(Language::$variant, Signal::TERM).await;
                 }
 

@@ -1,4 +1,5 @@
-//! Tests of whole sidecars with failing servers: the answers that their callers get over HTTP.
+//! Tests of sidecar processes against real servers, including failing ones. They check the
+//! responses that callers get over HTTP.
 
 mod caller;
 mod faults;

@@ -1,36 +1,44 @@
-//! Names from callers: a key in a path, and a policy's pattern for keys.
+//! Fuzzes the names that callers supply, such as a key in a URL path, and a policy's key pattern.
 
 use pawl_backends::Scope;
 use pawl_crds::KeyPattern;
 use pawl_lock::{Key, Namespace, Owner, PolicyName, name::HoldId};
 use pawl_sidecar::api::route;
 
-/// The first line is a pattern, the rest a key as it stands in a path. A key has no control character and no segment
-/// that programs resolve, and every spelling leads to the same key.
+/// Checks the parsing and matching of keys. The first line of `input` is a key pattern, and the
+/// rest is a key as it appears in a URL path.
+///
+/// An accepted key contains no control character and no `.` or `..` segment, and percent-encoding
+/// it yields the same key. The pattern must match it exactly when the reference implementation
+/// does.
 pub fn key(input: &[u8]) {
     let Ok(text) = std::str::from_utf8(input) else {
         return;
     };
     let (first, rest) = text.split_once('\n').unwrap_or(("", text));
     names(rest);
+
     let Ok(key) = route::key(rest) else {
         let is_plain = !rest.contains('%') && rest.split('/').all(|part| !part.is_empty());
         assert!(
             !is_plain || Key::try_new(rest).is_err(),
-            "a key is accepted unchanged: {rest:?}"
+            "a valid key without escapes was rejected: {rest:?}"
         );
         return;
     };
+
     let text = key.as_str();
     assert!(text == rest || rest.contains('%'), "{rest:?} is {text:?}");
     assert!((1..=Key::MAX_LEN).contains(&text.len()));
     assert!(!text.contains(char::is_control), "{text:?}");
     assert!(!text.split('/').any(|part| matches!(part, "." | "..")));
     assert_eq!(Key::try_new(text), Ok(key.clone()));
+
     let spelt = text
         .bytes()
         .fold(String::new(), |spelt, byte| spelt + &format!("%{byte:02X}"));
     assert_eq!(route::key(&spelt).as_ref(), Ok(&key));
+
     if let Ok(pattern) = KeyPattern::try_new(first) {
         assert_eq!(pattern.as_str(), first);
         let expected = glob(first.as_bytes(), text.as_bytes());
@@ -38,6 +46,7 @@ pub fn key(input: &[u8]) {
     }
 }
 
+/// Parses `text` as each of the other kinds of name, and checks those that accept it.
 fn names(text: &str) {
     if let Ok(name) = PolicyName::try_new(text) {
         assert_eq!(name.as_str(), text);
@@ -56,14 +65,18 @@ fn names(text: &str) {
     }
 }
 
-/// The reference for patterns: a table of which prefixes of the key match each prefix of the pattern.
+/// The reference implementation of key patterns. It uses dynamic programming: after each byte of
+/// the pattern, `reached[n]` says whether the pattern so far matches the first `n` bytes of the
+/// key.
 fn glob(pattern: &[u8], key: &[u8]) -> bool {
     let (pattern, has_tail) = match pattern.strip_suffix(b"**") {
         Some(head) => (head, true),
         None => (pattern, false),
     };
+
     let mut reached = vec![false; key.len() + 1];
     reached[0] = true;
+
     for byte in pattern {
         let mut next = vec![false; key.len() + 1];
         for at in 0..=key.len() {
@@ -76,6 +89,7 @@ fn glob(pattern: &[u8], key: &[u8]) -> bool {
         }
         reached = next;
     }
+
     if has_tail {
         reached.contains(&true)
     } else {

@@ -1,11 +1,12 @@
-//! Properties that hold for any bytes from outside, one function for each input.
+//! Properties that must hold for any untrusted input, with one function for each kind of input.
 //!
-//! A function panics if the property does not hold, and the code under test must not panic either. The fuzz targets
-//! (`fuzz/`) search for such bytes. `tests/seeds.rs` runs the same functions on the seeds and on some thousand
-//! mutations of them, so that `make test` finds a regression without the fuzzer.
+//! Each function panics if a property is violated. A panic in the code under test is a failure too.
+//! The fuzz targets in `fuzz/` search for inputs that fail. `tests/seeds.rs` runs the same
+//! functions on the seeds and on a few thousand mutations of them, so that `make test` catches
+//! regressions without the fuzzer.
 //!
 //! # Must not depend on
-//! A runtime, a socket or the time, because the same bytes must always have the same result.
+//! An async runtime, sockets or clocks, because the same input must always give the same result.
 
 #![allow(
     clippy::unwrap_used,

@@ -1,20 +1,25 @@
-//! A LockPolicy, as a file that a sidecar reads and as an object that the operator watches.
+//! Fuzzes a LockPolicy, both as a file that a sidecar reads and as an object that the operator
+//! watches.
 
 use pawl_crds::{LockPolicy, MAX_DOCUMENT_BYTES, parse};
 use pawl_operator::policy::{ObservedPolicy, render, validate::validate};
 use pawl_sidecar::{engine::Origin, policy::settings};
 use serde_json::Value;
 
-/// A text that is a valid policy can be served, and means the same after it was written and read again. The ConfigMap
-/// that the operator renders is readable for sidecars and contains the same policy.
+/// Checks `input` as a policy document.
+///
+/// A valid policy can be served, and survives a round trip through serialization. The ConfigMap
+/// that the operator renders for it can be parsed by sidecars, and contains the same policy.
 pub fn policy(input: &[u8]) {
     let Ok(text) = std::str::from_utf8(input) else {
         return;
     };
+
     match parse(text) {
         Ok(policy) => accepted(&policy),
         Err(error) => assert!(!error.to_string().is_empty()),
     }
+
     if let Ok(raw) = serde_json::from_str(text) {
         watched(raw);
     } else if text.len() <= MAX_DOCUMENT_BYTES
@@ -24,6 +29,7 @@ pub fn policy(input: &[u8]) {
     }
 }
 
+/// Checks that a sidecar can serve a valid policy, and that the policy survives a round trip.
 fn accepted(policy: &LockPolicy) {
     let settings = settings(policy, Origin::default()).expect("a valid policy can be served");
     assert_eq!(
@@ -31,14 +37,16 @@ fn accepted(policy: &LockPolicy) {
         policy.metadata.name.as_deref()
     );
     assert!(settings.ttl <= settings.max_ttl && settings.wait <= settings.max_wait);
+
     let written = serde_json::to_string(policy).unwrap();
-    // With explicit defaults it may be too long for a file.
+    // With its defaults written out, the policy may exceed the size limit.
     if written.len() <= MAX_DOCUMENT_BYTES {
-        let again = parse(&written).expect("the written text is a policy");
+        let again = parse(&written).expect("a serialized policy can be parsed");
         assert_eq!(again.spec, policy.spec);
     }
 }
 
+/// Passes an object through the operator's validation and rendering, and checks the result.
 fn watched(raw: Value) {
     let Ok(observed) = serde_json::from_value::<ObservedPolicy>(raw) else {
         return;
@@ -47,9 +55,11 @@ fn watched(raw: Value) {
     if validate(&observed).is_err() {
         return;
     }
+
     let map = render::config_map(&observed);
     assert_eq!(render::generation(&map), Some(observed.generation()));
     assert!(render::is_current(&map, &map));
+
     let document = map.data.unwrap().into_values().next().unwrap();
     let read = parse(&document).expect("sidecars can read the rendered policy");
     let known = pawl_crds::validate(&observed.document()).unwrap();

@@ -1,4 +1,4 @@
-//! Answers of a server that claims to be Redis.
+//! Fuzzes the replies of a server that claims to be Redis.
 
 use pawl_backends::{
     redis::reply,
@@ -11,36 +11,45 @@ use pawl_lock::{
 };
 use redis::Value;
 
-/// The end of one node's answer.
+/// Separates the replies of different nodes in the input.
 const END: &[u8] = b"\n--\n";
 const NODES: usize = 3;
 
-/// The answers of up to three nodes. Only a text that begins with `granted` is a grant, and only a majority of grants is a
-/// grant of Redlock. An answer that cannot be parsed is unknown, not refused.
+/// Checks `input` as the replies of up to three nodes.
+///
+/// Only a reply that starts with `granted` is a grant, and Redlock grants only if a majority of
+/// nodes does. A reply that cannot be parsed has an unknown outcome, and must not be treated as not
+/// applied.
 pub fn reply(input: &[u8]) {
     let quorum = Quorum::try_new(NODES).unwrap();
     let mut tally = Tally::new(quorum);
     let mut shown = Vec::new();
     let mut grants = 0;
+
     for (node, bytes) in split(input).into_iter().enumerate() {
         let Ok(value) = redis::parse_redis_value(bytes) else {
             continue;
         };
         alone(&value);
+
         let answer = reply::read(&value, reply::acquired);
         grants += usize::from(matches!(answer, Ok(AcquireResponse::Granted(_))));
         tally.note(node, answer);
+
         let inspected = reply::read(&value, reply::inspected);
         shown.extend(inspected.into_iter().flat_map(|seen| seen.holders));
     }
-    // A node reports a holder once for each of its holds, and any node may lie. The result must not have more holders
-    // than were reported.
+
+    // A node reports a holder once for each of its holds, and any node may lie. Even so, the merged
+    // result must not have more holders than were reported.
     assert!(held(quorum, shown.clone()).len() <= shown.len());
+
     let open = tally.open();
     assert_eq!(tally.close(), open);
     assert_eq!(tally.errors.len() + tally.answered(), NODES);
+
     match tally.verdict() {
-        VoteResult::Undecided => panic!("every node has answered or is silent"),
+        VoteResult::Undecided => panic!("the vote is undecided although no node is outstanding"),
         VoteResult::Granted(token) | VoteResult::Raise(token) => {
             assert!(quorum.is_majority(grants));
             assert!(tally.granted.iter().any(|(_, given)| *given == token));
@@ -63,10 +72,11 @@ fn split(mut input: &[u8]) -> Vec<&[u8]> {
     parts
 }
 
-/// Parses one answer as the answer of each call.
+/// Parses one reply as the response to each kind of call, and checks the results.
 fn alone(value: &Value) {
     let says =
         |word: &str| matches!(value, Value::BulkString(text) if text.starts_with(word.as_bytes()));
+
     match reply::read(value, reply::acquired) {
         Ok(AcquireResponse::Granted(granted)) => {
             assert!(says("granted "));
@@ -81,6 +91,7 @@ fn alone(value: &Value) {
             assert_eq!(error.outcome(), CallOutcome::Unknown);
         }
     }
+
     for requests in [1, 3] {
         if let Ok(renewed) = reply::read(value, |text| reply::renewed(text, requests)) {
             assert_eq!(renewed.len(), requests);
@@ -88,12 +99,14 @@ fn alone(value: &Value) {
             assert_eq!(is_extended, says("extended"));
         }
     }
+
     for has_next in [false, true] {
         if let Ok(released) = reply::read(value, |text| reply::released(text, has_next)) {
             assert_eq!(released.next.is_some(), has_next);
             assert_eq!(released.was_owner, says("1"));
         }
     }
+
     let is_settled = *value == Value::BulkString(b"settled".to_vec());
     assert_eq!(reply::read(value, reply::abandoned).is_ok(), is_settled);
     if let Ok(Some(raised)) = reply::read(value, reply::raised) {

@@ -1,4 +1,4 @@
-//! The bytes of a connection to the lock API.
+//! Fuzzes the bytes that a client sends to the lock API.
 
 use pawl_lock::Key;
 use pawl_sidecar::api::{
@@ -9,8 +9,11 @@ use pawl_sidecar::api::{
 
 const PORT: Option<u16> = Some(8080);
 
-/// Later bytes change no verdict, so a request is the same in whatever pieces it arrives. An accepted request is within all
-/// bounds, and is accepted on a Unix socket too.
+/// Checks `input` as an HTTP request.
+///
+/// Once the parser has accepted or rejected a request, further bytes do not change the result, so
+/// it does not matter how the request is split into reads. An accepted request is within all
+/// limits, and is also accepted on a Unix socket.
 pub fn request(input: &[u8]) {
     let whole = Request::read(input, PORT);
     for end in (0..input.len()).step_by(1 + input.len() / 256) {
@@ -20,19 +23,23 @@ pub fn request(input: &[u8]) {
             Err(_) => assert!(whole.is_err(), "after {end} bytes"),
         }
     }
+
     let Ok(Arrived::Whole(request)) = &whole else {
         return;
     };
     assert_eq!(Request::read(input, None), whole);
+
     let head = input[..request.length]
         .windows(4)
         .position(|end| end == b"\r\n\r\n");
     assert!(head.is_some_and(|head| head + 4 <= MAX_HEAD));
+
     taken(request);
     fields(&request.body);
 }
 
-/// No value of an accepted request can end a line or a field elsewhere, or exceeds its maximum length.
+/// Checks that an accepted request is within the size limits, and that none of its values contains
+/// a byte that could inject a line or a field elsewhere.
 fn taken(request: &Request<'_>) {
     assert!(request.path.starts_with('/'));
     assert!(request.path.len() + request.query.len() <= MAX_TARGET);
@@ -40,6 +47,7 @@ fn taken(request: &Request<'_>) {
     for text in [request.method, request.path, request.query] {
         assert!(text.bytes().all(|byte| byte.is_ascii_graphic()), "{text:?}");
     }
+
     let headers = &request.headers;
     let values = [
         headers.content_type,
@@ -53,6 +61,7 @@ fn taken(request: &Request<'_>) {
         let is_plain = |byte: &u8| *byte == b'\t' || !byte.is_ascii_control();
         assert!(value.iter().all(is_plain), "{value:?}");
     }
+
     if let Some(route) = Route::parse(request.method, request.path)
         && let Ok(key) = route::key(route.key)
     {
@@ -60,7 +69,7 @@ fn taken(request: &Request<'_>) {
     }
 }
 
-/// A body sets only the fields of its verb, and refusals are short.
+/// Checks that a body sets only the fields that its verb allows, and that error messages are short.
 fn fields(bytes: &[u8]) {
     for verb in [
         Verb::Acquire,

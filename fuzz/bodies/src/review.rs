@@ -1,4 +1,4 @@
-//! Requests to the webhook, from the API server or from anywhere else.
+//! Fuzzes the admission reviews that the webhook receives, from the API server or from anyone else.
 
 use std::{
     pin::pin,
@@ -34,6 +34,7 @@ static CONFIG: LazyLock<Config> = LazyLock::new(|| {
         });
         Arc::new(pawl_crds::validate(&document).unwrap())
     };
+
     Config {
         image: "sidecar:1".to_owned(),
         pull_policy: PullPolicy::IfNotPresent,
@@ -53,13 +54,16 @@ static CONFIG: LazyLock<Config> = LazyLock::new(|| {
     }
 });
 
-/// Parses the bytes as a review, and as the pod of a well-formed review. An answer has the request's id, and a refusal
-/// has a reason. A patch can be applied, removes nothing, and is complete: a second review changes nothing.
+/// Checks `input` both as an admission review and as the pod inside a well-formed review.
+///
+/// The response carries the request's uid, and a denial has a reason. A patch applies cleanly,
+/// removes nothing, and is complete, so that a second review changes nothing.
 pub fn review(input: &[u8]) {
     judge(input);
     let Ok(pod) = serde_json::from_slice::<Value>(input) else {
         return;
     };
+
     if pod["kind"] != "AdmissionReview" {
         judge(review_of(&pod).to_string().as_bytes());
     }
@@ -79,6 +83,7 @@ fn review_of(pod: &Value) -> Value {
     })
 }
 
+/// Runs the webhook on `body`. All policies are in memory, so one poll completes it.
 fn answer(body: &[u8]) -> Result<(Value, Outcome), ReviewError> {
     let review = pin!(inject::review(&CONFIG, body));
     match review.poll(&mut Context::from_waker(Waker::noop())) {
@@ -95,25 +100,31 @@ fn judge(body: &[u8]) {
             return;
         }
     };
+
     let asked: Value = serde_json::from_slice(body).unwrap();
     let response = &answer["response"];
     assert_eq!(response["uid"], asked["request"]["uid"]);
     assert_eq!(response["allowed"], outcome != Outcome::Denied);
+
     let why = response["status"]["message"].as_str();
     assert_eq!(
         why.is_some_and(|why| !why.is_empty()),
         outcome == Outcome::Denied
     );
+
     assert_eq!(response["patch"].is_string(), outcome == Outcome::Patched);
     if let Some(patch) = response["patch"].as_str() {
         patched(&asked, patch);
     }
 }
 
+/// Applies a base64-encoded JSON patch step by step, and checks that no step loses anything from
+/// the pod. Then checks that the patched pod needs no further change.
 fn patched(asked: &Value, patch: &str) {
     let patch: Patch = serde_json::from_slice(&STANDARD.decode(patch).unwrap()).unwrap();
     let mut asked = asked.clone();
     let pod = &mut asked["request"]["object"];
+
     for step in &patch.0 {
         let path = step.path().to_string();
         let there = pod.pointer(&path).filter(|there| !there.is_null());
@@ -121,9 +132,10 @@ fn patched(asked: &Value, patch: &str) {
             PatchOperation::Add(_) => {
                 let place = path.rsplit('/').next().unwrap_or_default();
                 let in_list = place == "-" || place.parse::<usize>().is_ok();
-                assert!(in_list || there.is_none(), "{path} is there");
+                assert!(in_list || there.is_none(), "{path} already exists");
             }
             PatchOperation::Replace(replace) => {
+                // A comma-separated list may be replaced only by one that keeps its entries.
                 let entries = |list: Option<&Value>| -> Vec<String> {
                     let text = list.and_then(Value::as_str).unwrap_or_default();
                     let entries = text.split(',').map(|entry| entry.trim().to_owned());
@@ -132,17 +144,18 @@ fn patched(asked: &Value, patch: &str) {
                 let now = entries(Some(&replace.value));
                 assert!(
                     entries(there).iter().all(|entry| now.contains(entry)),
-                    "{step} takes away"
+                    "{step} removes an entry"
                 );
             }
             PatchOperation::Move(from) => {
                 let moved = pod.pointer(from.from.as_str()).unwrap();
                 assert_eq!(moved["name"], "pawl-sidecar", "{step}");
             }
-            _ => panic!("{step} does not add"),
+            _ => panic!("{step} is not an allowed operation"),
         }
-        json_patch::patch(pod, std::slice::from_ref(step)).expect("the patch is for this pod");
+        json_patch::patch(pod, std::slice::from_ref(step)).expect("the patch applies to this pod");
     }
+
     let (again, outcome) = answer(asked.to_string().as_bytes()).unwrap();
     assert_eq!(
         outcome,

@@ -1,5 +1,5 @@
-//! Runs every function on its seeds and on mutations of them, as an ordinary test, so that regressions are found
-//! without the fuzzer.
+//! Runs every fuzz function on its seeds and on mutations of them, as an ordinary test, so that
+//! regressions are caught without the fuzzer.
 
 #![allow(clippy::unwrap_used, clippy::panic, reason = "a test program")]
 
@@ -12,7 +12,7 @@ use proptest::{
     test_runner::{Config, TestRunner},
 };
 
-/// The number of mutations for each target.
+/// The number of mutated inputs for each target.
 const CASES: u32 = 3_000;
 
 fn seeds(target: &str) -> Vec<Vec<u8>> {
@@ -21,20 +21,24 @@ fn seeds(target: &str) -> Vec<Vec<u8>> {
         .join(target);
     let files =
         fs::read_dir(&folder).unwrap_or_else(|error| panic!("{}: {error}", folder.display()));
+
     let mut paths: Vec<_> = files.map(|file| file.unwrap().path()).collect();
     paths.sort();
     paths.iter().map(|path| fs::read(path).unwrap()).collect()
 }
 
-/// A change of an input.
+/// One edit to an input. The first field of each variant is the position of the edit.
 #[derive(Clone, Debug)]
 enum Change {
+    /// Overwrites one byte.
     Set(Index, u8),
     Insert(Index, Vec<u8>),
+    /// Removes up to this many bytes.
     Remove(Index, usize),
+    /// Repeats a range, given by its length and the number of extra copies.
     Repeat(Index, usize, usize),
     Cut(Index),
-    /// Appends the end of another seed.
+    /// Replaces the tail with that of another seed, given by its index and an offset into it.
     Splice(Index, Index, Index),
 }
 
@@ -73,6 +77,7 @@ fn change() -> impl Strategy<Value = Change> {
         3 => words.prop_map(|word| word.as_bytes().to_vec()),
         1 => prop::collection::vec(any::<u8>(), 1..8),
     ];
+
     let at = any::<Index>;
     prop_oneof![
         (at(), any::<u8>()).prop_map(|(at, byte)| Change::Set(at, byte)),
@@ -124,6 +129,7 @@ fn run(target: &str, body: fn(&[u8])) {
     for seed in &seeds {
         body(seed);
     }
+
     let config = Config {
         cases: CASES,
         failure_persistence: None,
@@ -136,6 +142,7 @@ fn run(target: &str, body: fn(&[u8])) {
                 .iter()
                 .fold(first, |input, change| changed(input, change, &seeds))
         });
+
     let result = TestRunner::new(config).run(&mutated, |input| {
         body(&input);
         Ok(())

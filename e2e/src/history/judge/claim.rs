@@ -1,4 +1,5 @@
-//! Extracts from a history when each worker relied on which key.
+//! Extracts time intervals from a history: when workers relied on keys, and when they requested
+//! them.
 
 use std::collections::BTreeMap;
 
@@ -7,26 +8,26 @@ use super::{
     ROUNDING,
 };
 
-/// The interval in which a worker relied on a key.
+/// The interval during which the holder of a lease relied on one of its keys.
 #[derive(Clone, Debug)]
 pub(super) struct Claim<'a> {
     pub(super) lease: u32,
     pub(super) key: &'a str,
     pub(super) is_shared: bool,
-    /// When the request was sent.
+    /// When the acquire was sent.
     pub(super) asked: u64,
     /// When the worker received the grant.
     pub(super) granted: u64,
-    /// When the interval ended.
+    /// When the worker stopped relying on the key.
     pub(super) end: u64,
-    /// The latest promised expiry.
+    /// The latest reported expiry.
     pub(super) told: u64,
     /// Whether the sidecar renewed the lease.
     pub(super) is_renewed: bool,
     pub(super) token: u64,
 }
 
-/// A request for a key, and how long it may have blocked others.
+/// An acquire of one key, with the interval during which it may have blocked other acquires.
 #[derive(Clone, Debug)]
 pub(super) struct Use<'a> {
     pub(super) lease: u32,
@@ -34,23 +35,29 @@ pub(super) struct Use<'a> {
     pub(super) key: &'a str,
     pub(super) is_try: bool,
     pub(super) asked: u64,
+    /// When the grant or the refusal arrived, or `u64::MAX` if neither did.
     pub(super) answered: u64,
     pub(super) is_granted: bool,
-    /// When the release or the refusal was answered.
+    /// When the release was confirmed or the acquire was refused, or `u64::MAX` if neither
+    /// happened.
     pub(super) ended: u64,
 }
 
-/// A difference between the two forms beyond rounding is a violation of its own, and must not cause others.
+/// Returns the expiry that a worker relies on.
+///
+/// If the two forms differ by more than rounding, that is reported as a violation of its own. The
+/// result is capped so that the same bug is not also reported as overlapping leases.
 fn believed(told: Told) -> u64 {
     told.until.min(told.valid + ROUNDING)
 }
 
-/// All claims, sorted by their grants.
+/// Returns an interval for each key of each granted lease, sorted by grant time.
 pub(super) fn claims(history: &[Entry]) -> Vec<Claim<'_>> {
     let mut asked = BTreeMap::new();
     let mut claims: Vec<Claim<'_>> = Vec::new();
-    // The index ranges of the claims of each lease that is still in use.
+    // For each lease that is still in use, the range of its entries in `intervals`.
     let mut open: BTreeMap<u32, std::ops::Range<usize>> = BTreeMap::new();
+
     for Entry {
         at, lease, what, ..
     } in history
@@ -95,13 +102,15 @@ pub(super) fn claims(history: &[Entry]) -> Vec<Claim<'_>> {
             _ => {}
         }
     }
+
     claims
 }
 
-/// All requests, separately for each key.
+/// Returns a request for each key of each acquire.
 pub(super) fn uses(history: &[Entry]) -> Vec<Use<'_>> {
     let mut uses: Vec<Use<'_>> = Vec::new();
     let mut open: BTreeMap<u32, std::ops::Range<usize>> = BTreeMap::new();
+
     for Entry {
         at,
         sidecar,
@@ -124,15 +133,23 @@ pub(super) fn uses(history: &[Entry]) -> Vec<Use<'_>> {
             open.insert(*lease, start..uses.len());
             continue;
         }
+
         for one in open.get(lease).cloned().into_iter().flatten() {
             let one = &mut uses[one];
             match what {
-                What::Granted { .. } => (one.answered, one.is_granted) = (*at, true),
-                What::Refused { .. } => (one.answered, one.ended) = (*at, *at),
+                What::Granted { .. } => {
+                    one.answered = *at;
+                    one.is_granted = true;
+                }
+                What::Refused { .. } => {
+                    one.answered = *at;
+                    one.ended = *at;
+                }
                 What::Released => one.ended = *at,
                 _ => {}
             }
         }
     }
+
     uses
 }

@@ -1,4 +1,5 @@
-//! Handwritten histories: a valid one passes, and each invalid one is rejected for its reason.
+//! Tests the checker with handwritten histories: valid ones must pass, and each invalid one must
+//! produce the expected violation. The helpers take times in milliseconds.
 
 use super::*;
 
@@ -70,7 +71,8 @@ fn reject(history: &[Entry], expected: Violation) {
     assert_eq!(judge(history, Level::Exclusion), [expected]);
 }
 
-/// Leases that are released, lost, closed with their stream, or left. The next grant follows each as early as allowed.
+/// The leases are released, lost, closed with their stream, or left to expire. Each following grant
+/// comes as early as it is allowed to.
 #[test]
 fn a_good_history_passes() {
     let history = [
@@ -92,33 +94,40 @@ fn a_good_history_passes() {
         ask(20, 5),
         granted(80, 5, 9, 200),
     ];
+
     assert_eq!(judge(&history, Level::Exclusion), []);
 }
 
 #[test]
 fn two_believers_are_rejected() {
-    let early = |early| Violation::TwoBelievers {
+    let overlap_of = |millis| Violation::TwoBelievers {
         key: "k".to_owned(),
         leases: (1, 2),
-        early: early * MS,
+        overlap: millis * MS,
         faults: Vec::new(),
     };
+
+    // The first lease is never released, and the second is granted just before it expires.
     let left = [granted(1, 1, 5, 100), granted(99, 2, 6, 200)];
-    reject(&left, early(1));
-    // A renewal was answered, but the sidecar released the key at the old expiry.
+    reject(&left, overlap_of(1));
+
+    // A renewal succeeded, but the sidecar released the key at the old expiry.
     let renewed = [
         granted(1, 1, 5, 100),
         entry(50, 1, What::Told(validity(150))),
         granted(120, 2, 6, 200),
     ];
-    reject(&renewed, early(30));
-    // An answer with an earlier expiry does not shorten the promise.
+    reject(&renewed, overlap_of(30));
+
+    // A response with an earlier expiry does not shorten the expiry that was already reported.
     let shortened = [
         granted(1, 1, 5, 100),
         entry(50, 1, What::Told(validity(95))),
         granted(97, 2, 6, 200),
     ];
-    reject(&shortened, early(3));
+    reject(&shortened, overlap_of(3));
+
+    // Overlaps are allowed at a lower level.
     assert_eq!(judge(&left, Level::Tokens), []);
 }
 
@@ -134,6 +143,7 @@ fn shared_leases_may_overlap_each_other_but_not_an_exclusive_one() {
         };
         entry(at, lease, what)
     };
+
     let readers = [
         shared(0, 1),
         granted(1, 1, 5, 100),
@@ -141,6 +151,7 @@ fn shared_leases_may_overlap_each_other_but_not_an_exclusive_one() {
         granted(3, 2, 6, 100),
     ];
     assert_eq!(judge(&readers, Level::Exclusion), []);
+
     let mut history = readers.to_vec();
     history.extend([ask(4, 3), granted(60, 3, 7, 100)]);
     assert_eq!(judge(&history, Level::Exclusion).len(), 2);
@@ -157,10 +168,12 @@ fn tokens_that_do_not_increase_are_rejected() {
             token: 5,
         },
     );
+
     let fell = [granted(1, 1, 5, 10), ask(15, 2), granted(20, 2, 4, 30)];
     let tokens = (5, 4);
     reject(&fell, Violation::TokenFell { key: key(), tokens });
-    // It was requested before the other was answered.
+
+    // Lease 2 was requested before lease 1 was granted, so its token may be lower.
     let beside = [ask(0, 2), granted(1, 1, 5, 10), granted(20, 2, 4, 30)];
     assert_eq!(judge(&beside, Level::Exclusion), []);
 }
@@ -168,9 +181,11 @@ fn tokens_that_do_not_increase_are_rejected() {
 #[test]
 fn resources_that_went_back_are_rejected() {
     let key = || "k".to_owned();
+
     let stale = [wrote(1, 1, 6, 0), wrote(2, 2, 5, 1)];
     let tokens = (6, 5);
     reject(&stale, Violation::StaleWrite { key: key(), tokens });
+
     let overwritten = [wrote(1, 1, 5, 0), wrote(2, 2, 6, 0)];
     let values = (1, 0);
     reject(&overwritten, Violation::LostUpdate { key: key(), values });
@@ -183,16 +198,17 @@ fn times_that_go_back_or_differ_are_rejected() {
         entry(20, 1, What::Told(validity(50))),
         entry(21, 1, What::Release),
     ];
-    let by = 50 * MS;
-    reject(&fell, Violation::ToldFell { lease: 1, by });
+    let decrease = 50 * MS;
+    reject(&fell, Violation::ToldFell { lease: 1, decrease });
+
     let told = Told {
         until: 500 * MS,
         valid: 100 * MS,
     };
     let tokens = vec![("k".to_owned(), 5)];
     let too_much = [entry(1, 1, What::Granted { tokens, told })];
-    let by = 400 * MS;
-    reject(&too_much, Violation::ToldTooMuch { lease: 1, by });
+    let excess = 400 * MS;
+    reject(&too_much, Violation::ToldTooMuch { lease: 1, excess });
 }
 
 #[test]
@@ -211,6 +227,8 @@ fn leases_that_are_lost_without_a_cause_are_rejected() {
         faults,
     };
     reject(&in_vain, violation);
+
+    // A lease that reaches one of its own limits needs no fault to explain the loss.
     let by_its_terms = [granted(1, 1, 5, 100), lost(200, 1, "not_renewed")];
     assert_eq!(judge(&by_its_terms, Level::Exclusion), []);
 }
@@ -234,17 +252,27 @@ fn refused_tries_on_a_free_key_are_rejected() {
         };
         entry(at, lease, what)
     };
+
     let mut history = vec![ask(0, 1), granted(1, 1, 5, 100), ask(2, 2), refused(3, 2)];
     history.extend([entry(4, 1, What::Release), entry(5, 1, What::Released)]);
     assert_eq!(judge(&history, Level::Exclusion), [], "the key was in use");
+
     history.extend([ask(6, 3), refused(7, 3), ask(8, 4), refused(9, 4)]);
-    reject(&history, Violation::FreeRefused { refused: 2, of: 3 });
+    reject(
+        &history,
+        Violation::FreeRefused {
+            refused: 2,
+            total: 3,
+        },
+    );
 }
 
 #[test]
 fn a_key_that_cannot_be_had_is_rejected_at_every_level() {
-    let (key, answer) = ("k".to_owned(), "held".to_owned());
+    let key = "k".to_owned();
+    let answer = "held".to_owned();
     let history = [entry(1, 1, What::Stuck { key, answer })];
+
     for level in [Level::Liveness, Level::Tokens, Level::Exclusion] {
         assert_eq!(judge(&history, level).len(), 1);
     }

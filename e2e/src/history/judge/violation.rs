@@ -1,34 +1,37 @@
-//! Violations in a history. Times are in microseconds.
+//! The violations that the checker can find in a history.
 
 use thiserror::Error;
 
-/// A violation of a guarantee.
+/// A broken guarantee, with the evidence for it.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum Violation {
     /// Two workers relied on the same key at the same time.
-    #[error("{key}: lease {} was granted {} ms before lease {} was over; faults: {faults:?}", .leases.1, .early / 1000, .leases.0)]
+    #[error(
+        "{key}: lease {} was granted {} ms before lease {} was over; faults: {faults:?}",
+        .leases.1, .overlap / 1000, .leases.0
+    )]
     TwoBelievers {
-        /// The key.
+        /// The key that both leases covered.
         key: String,
-        /// The earlier and the later lease.
+        /// The numbers of the earlier and the later lease.
         leases: (u32, u32),
-        /// The length of the overlap.
-        early: u64,
-        /// The faults between the two grants.
+        /// How long before the end of the earlier lease the later one was granted, in microseconds.
+        overlap: u64,
+        /// The faults that were active between the two grants.
         faults: Vec<String>,
     },
-    /// Two grants had the same token.
-    #[error("{key}: token {token} was given twice")]
+    /// Two grants of one key had the same token.
+    #[error("{key}: token {token} was issued twice")]
     SameToken {
-        /// The key.
+        /// The key that was granted twice.
         key: String,
-        /// The token.
+        /// The token of both grants.
         token: u64,
     },
-    /// A grant has a smaller token than one that was answered before its request.
-    #[error("{key}: tokens fell from {} to {}", .tokens.0, .tokens.1)]
+    /// A grant had a lower token than one that was received before its acquire was sent.
+    #[error("{key}: the token decreased from {} to {}", .tokens.0, .tokens.1)]
     TokenFell {
-        /// The key.
+        /// The key of both grants.
         key: String,
         /// The earlier and the later token.
         tokens: (u64, u64),
@@ -36,78 +39,78 @@ pub enum Violation {
     /// A resource accepted a lower token after a higher one.
     #[error("{key}: token {} was applied after {}", .tokens.1, .tokens.0)]
     StaleWrite {
-        /// The key.
+        /// The key that protects the resource.
         key: String,
         /// The highest token so far, and the accepted one.
         tokens: (u64, u64),
     },
     /// A write was accepted although its writer had not read the latest value.
-    #[error("{key}: a writer had read {} where {} was", .values.1, .values.0)]
+    #[error("{key}: a writer had read {}, but the value was {}", .values.1, .values.0)]
     LostUpdate {
-        /// The key.
+        /// The key that protects the resource.
         key: String,
         /// The latest value, and the value that the writer had read.
         values: (i64, i64),
     },
-    /// The promised expiry of a lease decreased.
-    #[error("lease {lease}: validUntil went back by {} ms", .by / 1000)]
+    /// The reported expiry of a lease decreased.
+    #[error("lease {lease}: validUntil went back by {} ms", .decrease / 1000)]
     ToldFell {
-        /// The lease.
+        /// The number of the lease in the history.
         lease: u32,
-        /// The decrease.
-        by: u64,
+        /// How far the expiry moved back, in microseconds.
+        decrease: u64,
     },
-    /// The formula of `docs/api.md` results in a later expiry than `validUntil` in the same answer.
-    #[error("lease {lease}: expiresInMs and waitedMs tell {} ms more than validUntil", .by / 1000)]
+    /// The formula in `docs/api.md` gave a later expiry than the `validUntil` of the same response.
+    #[error("lease {lease}: expiresInMs + waitedMs exceeds validUntil by {} ms", .excess / 1000)]
     ToldTooMuch {
-        /// The lease.
+        /// The number of the lease in the history.
         lease: u32,
-        /// The difference.
-        by: u64,
+        /// How much later the computed expiry was, in microseconds.
+        excess: u64,
     },
-    /// A lease was lost without a fault that may cost a lease.
-    #[error("lease {lease}: lost ({reason}) without need; faults: {faults:?}")]
+    /// A lease was lost although no fault justified it.
+    #[error("lease {lease}: lost ({reason}) without a cause; faults: {faults:?}")]
     LostInVain {
-        /// The lease.
+        /// The number of the lease in the history.
         lease: u32,
-        /// The reported reason.
+        /// The reason that the sidecar gave for the loss.
         reason: String,
-        /// The faults since the request.
+        /// The faults that were active between the acquire and the loss.
         faults: Vec<String>,
     },
-    /// Tries on free keys were refused.
-    #[error("{refused} of {of} tries on free keys were refused")]
+    /// Too many try-locks on free keys were refused, or all try-locks of one sidecar were.
+    #[error("{refused} of {total} try-locks on free keys were refused")]
     FreeRefused {
-        /// The number of refused tries.
+        /// The number of refused try-locks.
         refused: usize,
-        /// The number of all such tries.
-        of: usize,
+        /// The number of try-locks that were considered.
+        total: usize,
     },
-    /// A key could not be acquired after all faults.
-    #[error("{key}: cannot be had after the faults: {answer}")]
+    /// A key could not be acquired after the last fault.
+    #[error("{key}: cannot be acquired after the faults: {answer}")]
     Stuck {
-        /// The key.
+        /// The key that stayed unavailable.
         key: String,
-        /// The last answer.
+        /// The response or error of the last attempt.
         answer: String,
     },
-    /// A sidecar ended unexpectedly.
-    #[error("sidecar {sidecar} ended by itself: {last}")]
+    /// A sidecar exited unexpectedly.
+    #[error("sidecar {sidecar} exited unexpectedly: {last}")]
     Died {
         /// The index of the sidecar.
         sidecar: usize,
-        /// The end of its log.
+        /// The last lines of the sidecar's log, newest first.
         last: String,
     },
 }
 
 impl Violation {
-    /// The kind of the violation, for statistics.
+    /// Returns the label under which a report groups violations of this kind.
     pub fn kind(&self) -> &'static str {
         match self {
-            Self::TwoBelievers { .. } => "two believers",
-            Self::SameToken { .. } => "same token",
-            Self::TokenFell { .. } => "token fell",
+            Self::TwoBelievers { .. } => "overlapping leases",
+            Self::SameToken { .. } => "duplicate token",
+            Self::TokenFell { .. } => "token decreased",
             Self::StaleWrite { .. } => "stale write",
             Self::LostUpdate { .. } => "lost update",
             Self::ToldFell { .. } => "expiry decreased",
@@ -115,7 +118,7 @@ impl Violation {
             Self::LostInVain { .. } => "lost without a cause",
             Self::FreeRefused { .. } => "free key refused",
             Self::Stuck { .. } => "stuck key",
-            Self::Died { .. } => "sidecar died",
+            Self::Died { .. } => "sidecar exited",
         }
     }
 }

@@ -1,21 +1,26 @@
-//! Slots and nodes of a Redis Cluster that change while it is used.
+//! Moves slots, and adds and removes nodes, while a Redis Cluster is in use.
 
 use super::{FIRST_TIMEOUT, RedisClusterSet, RedisServer, start_node, until};
 
 impl RedisClusterSet {
-    /// Begins to move a slot: from now on it is neither here nor there.
+    /// Starts migrating a slot between two shards. It stays half-migrated until
+    /// [`Self::finish_migration`].
     pub fn begin_move(&self, slot: u16, from: usize, to: usize) {
-        let (source, target) = (self.leader(from), self.leader(to));
+        let source = self.leader(from);
+        let target = self.leader(to);
         let slot = slot.to_string();
+
         let _: String = target.run(&["CLUSTER", "SETSLOT", &slot, "IMPORTING", &id(source)]);
         let _: String = source.run(&["CLUSTER", "SETSLOT", &slot, "MIGRATING", &id(target)]);
     }
 
-    /// Moves the slot's keys, and gives it to the new node.
+    /// Migrates the slot's keys, and assigns the slot to the target shard.
     pub fn end_move(&self, slot: u16, from: usize, to: usize) {
-        let (source, target) = (self.leader(from), self.leader(to));
+        let source = self.leader(from);
+        let target = self.leader(to);
         let slot = slot.to_string();
         let port = target.port().to_string();
+
         loop {
             let keys: Vec<String> = source.run(&["CLUSTER", "GETKEYSINSLOT", &slot, "100"]);
             if keys.is_empty() {
@@ -25,6 +30,7 @@ impl RedisClusterSet {
             migrate.extend(keys.iter().map(String::as_str));
             let _: String = source.run(&migrate);
         }
+
         let id = id(target);
         let assign = ["CLUSTER", "SETSLOT", &slot, "NODE", &id];
         let others = (0..self.primaries.len()).filter(|node| *node != from && *node != to);
@@ -32,11 +38,13 @@ impl RedisClusterSet {
         for node in [target].into_iter().chain(others) {
             let _: String = node.run(&assign);
         }
-        // The source last: until then it sends clients on. Without a slot it may be a replica of the target already, and refuse.
+
+        // Update the source last, because it redirects clients until then. If it has no slots left,
+        // it may already be a replica of the target, and reject the command.
         drop(source.try_run::<String>(&assign));
     }
 
-    /// Moves the slots of all keys to another node.
+    /// Migrates every slot of the shard `from` that contains a key to the shard `to`.
     pub fn move_used_slots(&self, from: usize, to: usize) {
         let source = self.leader(from);
         let names: Vec<String> = source.run(&["KEYS", "*"]);
@@ -46,24 +54,28 @@ impl RedisClusterSet {
             .collect();
         slots.sort_unstable();
         slots.dedup();
+
         for slot in slots {
             self.begin_move(slot, from, to);
             self.end_move(slot, from, to);
         }
     }
 
-    /// Adds a primary without slots and its replica, and returns its number.
+    /// Adds a shard (a primary without slots, and its replica), and returns its index.
     ///
     /// # Panics
     /// If the other nodes do not accept them.
     pub fn add(&mut self) -> usize {
         let number = self.primaries.len();
         self.set_timeouts(FIRST_TIMEOUT);
+
         let nodes = [(); 2].map(|()| start_node(&self.options));
         for (node, bus) in &nodes {
-            let (port, bus) = (node.port().to_string(), bus.to_string());
+            let port = node.port().to_string();
+            let bus = bus.to_string();
             let _: String = self.primaries[0].run(&["CLUSTER", "MEET", "127.0.0.1", &port, &bus]);
         }
+
         let [(primary, _), (replica, _)] = nodes;
         let follow = ["CLUSTER", "REPLICATE", &id(&primary)];
         until("the new replica knows its primary", || {
@@ -72,6 +84,7 @@ impl RedisClusterSet {
         self.primaries.push(primary);
         self.replicas.push(replica);
         self.pair(number).settled();
+
         until("all nodes know the new one", || {
             let new = id(&self.primaries[number]);
             self.primaries.iter().all(|node| {
@@ -79,35 +92,42 @@ impl RedisClusterSet {
                 nodes.contains(&new) && !nodes.contains("handshake")
             })
         });
+
         for node in self.pair(number).0 {
-            // A new node answers CLUSTERDOWN for some seconds.
+            // A new node replies with CLUSTERDOWN for a few seconds.
             until("the new node serves clients", || {
                 let info: String = node.run(&["CLUSTER", "INFO"]);
                 info.contains("cluster_state:ok")
             });
         }
+
         self.set_timeouts(self.timeout);
         number
     }
 
-    /// Moves all slots of a primary to another one by one, and removes it and its replica from the cluster. The last primary gets
-    /// its number. The removed servers run until they are dropped.
+    /// Migrates all slots of the shard `from` to the shard `to`, one by one, and removes `from`
+    /// from the cluster.
+    ///
+    /// The last shard takes over the index `from`. The returned servers keep running until they are
+    /// dropped.
     pub fn remove(&mut self, from: usize, to: usize) -> [RedisServer; 2] {
         for slot in slots_of(self.leader(from)) {
             self.begin_move(slot, from, to);
             self.end_move(slot, from, to);
         }
-        let gone = [
+
+        let removed = [
             self.primaries.swap_remove(from),
             self.replicas.swap_remove(from),
         ];
-        for gone in &gone {
-            let gone = id(gone);
+        for server in &removed {
+            let removed_id = id(server);
             for node in self.primaries.iter().chain(&self.replicas) {
-                let _: String = node.run(&["CLUSTER", "FORGET", &gone]);
+                let _: String = node.run(&["CLUSTER", "FORGET", &removed_id]);
             }
         }
-        gone
+
+        removed
     }
 
     fn leader(&self, number: usize) -> &RedisServer {
@@ -123,6 +143,8 @@ fn id(node: &RedisServer) -> String {
 fn slots_of(node: &RedisServer) -> Vec<u16> {
     let nodes: String = node.run(&["CLUSTER", "NODES"]);
     let own = nodes.lines().find(|line| line.contains("myself"));
+
+    // The slot ranges start at the ninth field.
     let ranges = own.into_iter().flat_map(|line| line.split(' ').skip(8));
     let slots = ranges.filter_map(|range| {
         let (first, last) = range.split_once('-').unwrap_or((range, range));

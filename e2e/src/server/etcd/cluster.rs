@@ -1,4 +1,4 @@
-//! A cluster of several members.
+//! An etcd cluster with several members.
 
 use std::{sync::mpsc, time::Duration};
 
@@ -14,7 +14,8 @@ use crate::server::{
     proxy::{Fault, Proxy},
 };
 
-/// The members of one cluster. The others reach the first one through a proxy, so that it can be cut off.
+/// The members of an etcd cluster. The other members reach the first one through a proxy, so that a
+/// test can isolate it.
 pub struct EtcdCluster {
     members: Vec<EtcdServer>,
     link: Proxy,
@@ -23,21 +24,24 @@ pub struct EtcdCluster {
 }
 
 impl EtcdCluster {
-    /// Starts them. Blocks until they accept connections; may be called within a runtime.
+    /// Starts `size` members, and blocks until they accept connections. May be called within a
+    /// runtime.
     ///
     /// # Panics
-    /// If the program is missing, with the command that installs it, or if they do not start.
+    /// If etcd is missing or a member fails to start.
     pub fn start(size: usize) -> Self {
         let runtime = runtime::Builder::new_multi_thread()
             .worker_threads(1)
             .enable_all()
             .build()
-            .expect("a runtime can be made");
+            .expect("a runtime can be created");
+
         let first = free_port();
         let (sender, started) = mpsc::channel();
-        // This thread may belong to another runtime, in which `block_on` panics.
+        // The caller may be inside another runtime, where `block_on` would panic.
         runtime.spawn(async move { sender.send(Proxy::start(first).await) });
         let link = started.recv().expect("the proxy starts");
+
         let others = (1..size).map(|_| free_port());
         let peers: Vec<u16> = std::iter::once(link.port()).chain(others).collect();
         let members = (0..size).map(|member| {
@@ -47,6 +51,7 @@ impl EtcdCluster {
                 ..EtcdOptions::default()
             })
         });
+
         Self {
             members: members.collect(),
             link,
@@ -54,12 +59,13 @@ impl EtcdCluster {
         }
     }
 
-    /// Its members. The first one can be cut off.
+    /// All members. Only the first one can be isolated.
     pub fn members(&self) -> &[EtcdServer] {
         &self.members
     }
 
-    /// Holds back what the first member sends to the others, or ends that. It then cannot lead, vote or confirm anything.
+    /// Starts or stops delaying everything that the first member sends to the others. While
+    /// isolated, it cannot lead, vote or acknowledge anything.
     pub fn isolate_first(&self, is_isolated: bool) {
         self.link.set(if is_isolated {
             Fault::HoldAll
@@ -68,10 +74,10 @@ impl EtcdCluster {
         });
     }
 
-    /// The member that leads, once there is one.
+    /// Returns the leader, waiting for an election if necessary.
     ///
     /// # Panics
-    /// If there is none for a long time.
+    /// If no leader is elected in time.
     pub async fn leader(&self) -> &EtcdServer {
         let start = Instant::now();
         let nothing = json!({});
@@ -85,26 +91,28 @@ impl EtcdCluster {
                     return member;
                 }
             }
+
             assert!(start.elapsed() < PATIENCE, "there is no leader");
             sleep(Duration::from_millis(30)).await;
         }
     }
 
-    /// Kills all members and starts them again with their data.
+    /// Kills all members and restarts them with their data.
     ///
     /// # Panics
-    /// If they do not start.
+    /// If a server fails to start.
     pub fn crash_and_restart_all(&self) {
         self.members.iter().for_each(EtcdServer::kill);
         for member in &self.members {
-            assert!(member.launch(), "it ended: {}", member.log());
+            assert!(member.launch(), "etcd exited: {}", member.log());
         }
     }
 }
 
 impl Drop for EtcdCluster {
     fn drop(&mut self) {
-        // May be dropped within another runtime, which must not wait for the end of this one.
+        // The cluster may be dropped inside another runtime, where blocking on the shutdown would
+        // panic.
         if let Some(runtime) = self.runtime.take() {
             runtime.shutdown_background();
         }

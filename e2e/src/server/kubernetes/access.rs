@@ -10,19 +10,19 @@ use serde_json::{Value, json};
 
 use super::KubernetesServer;
 
-/// A rule of RBAC.
+/// One rule of an RBAC role.
 pub type Rule = PolicyRule;
 
 /// The permissions of an account.
 #[derive(Clone, Debug, Default)]
 pub struct Access {
-    /// Rules for its own namespace.
+    /// The rules that apply in the account's own namespace.
     pub rules: Vec<Rule>,
-    /// Rules for the whole cluster.
+    /// The rules that apply cluster-wide.
     pub cluster_rules: Vec<Rule>,
 }
 
-/// An account that the server knows.
+/// A service account or the administrator, with a token that authenticates it.
 #[derive(Clone)]
 pub struct Account {
     namespace: String,
@@ -31,14 +31,15 @@ pub struct Account {
 }
 
 impl Access {
-    /// Allows these verbs on these resources (`leases`, `pods/status`) of a group, in the account's namespace.
+    /// Allows `verbs` on `resources` of an API group (such as `leases` or `pods/status`), in the
+    /// account's namespace.
     #[must_use]
     pub fn allow(mut self, group: &str, resources: &[&str], verbs: &[&str]) -> Self {
         self.rules.push(rule(group, resources, verbs));
         self
     }
 
-    /// The same in the whole cluster.
+    /// Like [`Self::allow`], but cluster-wide.
     #[must_use]
     pub fn allow_everywhere(mut self, group: &str, resources: &[&str], verbs: &[&str]) -> Self {
         self.cluster_rules.push(rule(group, resources, verbs));
@@ -65,7 +66,7 @@ impl Account {
         }
     }
 
-    /// Its line in the server's token file.
+    /// The account's line in the server's static token file.
     pub(super) fn line(&self) -> String {
         format!(
             "{},{},{},system:masters\n",
@@ -73,28 +74,30 @@ impl Account {
         )
     }
 
-    /// Its namespace.
+    /// The account's namespace, which is also the default namespace of its clients.
     pub fn namespace(&self) -> &str {
         &self.namespace
     }
 
-    /// Its name.
+    /// The account's name, without the namespace.
     pub fn name(&self) -> &str {
         &self.name
     }
 
-    /// Its bearer token, valid for an hour.
+    /// The bearer token. A service account's token is valid for one hour.
     pub fn token(&self) -> &str {
         &self.token
     }
 }
 
 impl KubernetesServer {
-    /// Creates a service account (and its namespace, if it is missing) with exactly these permissions, or changes the
-    /// permissions of an existing one, and requests a new token.
+    /// Creates a service account with exactly these permissions, and requests a token for it.
+    ///
+    /// Also creates the namespace if it is missing. If the account exists, its permissions are
+    /// replaced.
     ///
     /// # Panics
-    /// If the server refuses.
+    /// If the server rejects the request.
     pub async fn account(&self, namespace: &str, name: &str, access: &Access) -> Account {
         self.namespace(namespace).await;
         self.apply_values(&account_objects(namespace, name, access))
@@ -105,7 +108,7 @@ impl KubernetesServer {
     /// Requests a new token for an existing service account.
     ///
     /// # Panics
-    /// If the server refuses.
+    /// If the server rejects the request.
     pub async fn token(&self, namespace: &str, name: &str) -> Account {
         let accounts: Api<ServiceAccount> = Api::namespaced(self.client(), namespace);
         let request = TokenRequest {
@@ -115,19 +118,21 @@ impl KubernetesServer {
             },
             ..TokenRequest::default()
         };
+
         let answer = accounts
             .create_token_request(name, &PostParams::default(), &request)
             .await
-            .expect("a token is given");
+            .expect("a token is issued");
+
         Account {
             namespace: namespace.to_owned(),
             name: name.to_owned(),
-            token: answer.status.expect("it was answered").token,
+            token: answer.status.expect("the response has a status").token,
         }
     }
 }
 
-/// The service account, its roles and their bindings.
+/// Builds the service account, its roles and their bindings.
 fn account_objects(namespace: &str, name: &str, access: &Access) -> Vec<Value> {
     let subject = json!([{"kind": "ServiceAccount", "name": name, "namespace": namespace}]);
     let rbac = "rbac.authorization.k8s.io";
@@ -143,12 +148,15 @@ fn account_objects(namespace: &str, name: &str, access: &Access) -> Vec<Value> {
         }
         object
     };
+
+    // Cluster-scoped objects have no namespace, so their name includes it instead.
     let wide = format!("{namespace}:{name}");
     let role = |kind: &str, name: &str| json!({"apiGroup": rbac, "kind": kind, "name": name});
     let is_wide = |mut object: Value| {
         object["metadata"] = json!({"name": wide});
         object
     };
+
     vec![
         json!({
             "apiVersion": "v1", "kind": "ServiceAccount",

@@ -1,4 +1,4 @@
-//! A proxy in front of the API server that counts requests and can answer them with an error, or withhold them.
+//! A proxy in front of the API server that counts requests, and can fail or withhold them.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -24,10 +24,10 @@ use super::KubernetesServer;
 
 type Answer = Response<BoxBody<Bytes, hyper::Error>>;
 
-/// An error that replaces the API server's answer.
+/// An error response that the proxy sends instead of the API server's response.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Trouble {
-    /// The status.
+    /// The HTTP status code.
     pub status: u16,
     /// The value of `Retry-After`, in seconds.
     pub retry_after: Option<u32>,
@@ -35,7 +35,7 @@ pub struct Trouble {
     pub is_late: bool,
 }
 
-/// A proxy in front of an API server, with the same certificate. It ends when it is dropped.
+/// A proxy in front of an API server that presents the same certificate. It stops when dropped.
 pub struct Front {
     port: u16,
     shared: Arc<Shared>,
@@ -44,7 +44,7 @@ pub struct Front {
 
 struct Shared {
     state: Mutex<State>,
-    upstream: u16,
+    upstream_port: u16,
     connector: TlsConnector,
     acceptor: TlsAcceptor,
 }
@@ -67,7 +67,8 @@ impl Front {
         let listener = TcpListener::bind(("127.0.0.1", 0))
             .await
             .expect("there is a free port");
-        let port = listener.local_addr().expect("it is bound").port();
+        let port = listener.local_addr().expect("the listener is bound").port();
+
         let identity = server.identity();
         let certificate = CertificateDer::from_pem_slice(identity.certificate.as_bytes());
         let key = PrivateKeyDer::from_pem_slice(identity.key.as_bytes());
@@ -81,14 +82,17 @@ impl Front {
                 key.expect("valid PEM"),
             )
             .expect("certificate and key match");
+
         let shared = Arc::new(Shared {
             state: Mutex::default(),
-            upstream: server.port(),
+            upstream_port: server.port(),
             connector: TlsConnector::from(server.client_tls()),
             acceptor: TlsAcceptor::from(Arc::new(tls)),
         });
+
         let mut tasks = JoinSet::new();
         tasks.spawn(accept(listener, Arc::clone(&shared)));
+
         Self {
             port,
             shared,
@@ -96,27 +100,28 @@ impl Front {
         }
     }
 
-    /// Its address.
+    /// The URL that clients connect to.
     pub fn url(&self) -> String {
         format!("https://127.0.0.1:{}", self.port)
     }
 
-    /// Answers all requests with this error from now on, or forwards them.
+    /// Responds to all further requests with this error. `None` resumes normal forwarding.
     pub fn set(&self, trouble: Option<Trouble>) {
         self.shared.state().trouble = trouble;
     }
 
-    /// Neither forwards nor answers the writes of a resource, such as `configmaps`, from now on.
+    /// Withholds all further writes to a resource such as `configmaps`: the proxy neither forwards
+    /// them nor responds.
     pub fn withhold_writes(&self, resource: &'static str) {
         self.shared.state().withholds = Some(resource);
     }
 
-    /// The writes that were withheld. A test sends them later, as a slow network would.
+    /// The writes withheld so far. A test can send them later, to simulate a slow network.
     pub fn withheld(&self) -> Vec<Request<Vec<u8>>> {
         self.shared.state().withheld.clone()
     }
 
-    /// The number of requests by method since the last call. Watches are counted as `WATCH`.
+    /// Returns the number of requests per method since the last call. Watches count as `WATCH`.
     pub fn counts(&self) -> BTreeMap<String, u32> {
         std::mem::take(&mut self.shared.state().counts)
     }
@@ -127,13 +132,15 @@ impl Shared {
         self.state.lock()
     }
 
+    /// Connects to the API server. The returned task drives the connection, and must be kept alive.
     async fn upstream(&self) -> Option<(SendRequest<Incoming>, JoinSet<()>)> {
-        let stream = TcpStream::connect(("127.0.0.1", self.upstream))
+        let stream = TcpStream::connect(("127.0.0.1", self.upstream_port))
             .await
             .ok()?;
         stream.set_nodelay(true).ok()?;
         let name = ServerName::try_from("localhost").expect("a valid name");
         let stream = self.connector.connect(name, stream).await.ok()?;
+
         let (sender, connection) = handshake(TokioIo::new(stream)).await.ok()?;
         let mut driver = JoinSet::new();
         driver.spawn(async move {
@@ -159,6 +166,7 @@ async fn serve(stream: TcpStream, shared: Arc<Shared>) {
     let Some((sender, _driver)) = shared.upstream().await else {
         return;
     };
+
     let sender = Arc::new(tokio::sync::Mutex::new(sender));
     let service = service_fn(|request| answer(request, Arc::clone(&shared), Arc::clone(&sender)));
     let _ = http1::Builder::new()
@@ -185,6 +193,7 @@ async fn answer(
         *state.counts.entry(method.to_owned()).or_default() += 1;
         (state.trouble, state.withholds)
     };
+
     let path = request.uri().path();
     if !request.method().is_safe() && withholds.is_some_and(|resource| path.contains(resource)) {
         let (head, body) = request.into_parts();
@@ -192,6 +201,7 @@ async fn answer(
         shared.state().withheld.push(request);
         return std::future::pending().await;
     }
+
     if let Some(trouble) = trouble {
         if trouble.is_late {
             let _ = sender
@@ -205,6 +215,7 @@ async fn answer(
         }
         return Ok(troubled(trouble));
     }
+
     let answer = sender.lock().await.send_request(request).await?;
     Ok(answer.map(BodyExt::boxed))
 }

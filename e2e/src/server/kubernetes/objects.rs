@@ -16,15 +16,15 @@ use tokio::time::{Instant, sleep};
 
 use super::KubernetesServer;
 
-/// How long it may take until a definition is served.
+/// How long a new custom resource definition may take to be served.
 const PATIENCE: Duration = Duration::from_secs(30);
 
 impl KubernetesServer {
-    /// Applies YAML documents like `kubectl apply --server-side --force-conflicts`, and waits until their custom
-    /// resource definitions are served.
+    /// Applies YAML documents like `kubectl apply --server-side --force-conflicts`, and waits until
+    /// their custom resource definitions are served.
     ///
     /// # Panics
-    /// If a document is not an object or the server refuses it.
+    /// If a document is not a Kubernetes object, or the server rejects it.
     pub async fn apply(&self, documents: &str) {
         apply(&self.client(), documents).await;
     }
@@ -32,7 +32,7 @@ impl KubernetesServer {
     /// Creates a namespace if it is missing.
     ///
     /// # Panics
-    /// If the server refuses.
+    /// If the server rejects the request.
     pub async fn namespace(&self, name: &str) {
         let namespace = json!({
             "apiVersion": "v1", "kind": "Namespace", "metadata": {"name": name},
@@ -40,10 +40,10 @@ impl KubernetesServer {
         self.apply_values(&[namespace]).await;
     }
 
-    /// Installs the definitions of Pawl's own resources.
+    /// Installs Pawl's custom resource definitions.
     ///
     /// # Panics
-    /// If the server refuses.
+    /// If the server rejects the request.
     pub async fn install_crds(&self) {
         self.apply(include_str!("../../../../crds/lockpolicies.pawl.dev.yaml"))
             .await;
@@ -54,19 +54,19 @@ impl KubernetesServer {
     }
 }
 
-/// Applies YAML documents through a client, like `kubectl apply --server-side --force-conflicts`, and waits until their
-/// custom resource definitions are served.
+/// Applies YAML documents through a client, like `kubectl apply --server-side --force-conflicts`,
+/// and waits until their custom resource definitions are served.
 ///
 /// # Panics
-/// If a document is not an object or the server refuses it.
+/// If a document is not a Kubernetes object, or the server rejects it.
 pub async fn apply(client: &Client, documents: &str) {
     apply_values(client, &documents_of(documents)).await;
 }
 
-/// The same for parsed objects.
+/// Like [`apply`], for objects that are already parsed.
 ///
 /// # Panics
-/// If a value is not an object or the server refuses it.
+/// If a value is not a Kubernetes object, or the server rejects it.
 pub async fn apply_values(client: &Client, objects: &[Value]) {
     for object in objects {
         let object = serde_json::from_value(object.clone()).expect("a valid object");
@@ -85,6 +85,7 @@ async fn apply_one(client: &Client, object: &DynamicObject) {
     let types = object.types.clone().expect("an object has a kind");
     let kind = GroupVersionKind::try_from(types).expect("a valid apiVersion");
     let name = object.name_any();
+
     let start = Instant::now();
     // A definition may be established shortly before discovery lists its kind.
     let (resource, capabilities) = loop {
@@ -103,16 +104,18 @@ async fn apply_one(client: &Client, object: &DynamicObject) {
             Api::namespaced_with(client.clone(), &namespace, &resource)
         }
     };
+
     let params = PatchParams::apply("pawl-e2e").force();
     api.patch(&name, &params, &Patch::Apply(object))
         .await
-        .unwrap_or_else(|error| panic!("{} {name} is refused: {error}", kind.kind));
+        .unwrap_or_else(|error| panic!("{} {name} was rejected: {error}", kind.kind));
+
     if kind.kind == "CustomResourceDefinition" {
         let definitions: Api<CustomResourceDefinition> = Api::all(client.clone());
         let established = await_condition(definitions, &name, is_crd_established());
         tokio::time::timeout(PATIENCE, established)
             .await
-            .expect("it is served in time")
-            .expect("it can be watched");
+            .expect("the definition is established in time")
+            .expect("the definition can be watched");
     }
 }

@@ -1,4 +1,4 @@
-//! Restarts, crashes and promotions of a server.
+//! Faults for a Postgres server: shutdowns, crashes, restores and lagging standbys.
 
 use std::{fs, thread, time::Duration};
 
@@ -10,12 +10,12 @@ use super::{
 };
 
 impl PostgresServer {
-    /// Shuts it down, which terminates its clients' sessions.
+    /// Shuts the server down cleanly (SIGINT), which terminates all client sessions.
     pub fn stop(&self) {
         self.end(Signal::INT);
     }
 
-    /// Pauses the WAL writer, so that asynchronous commits no longer reach the disk by themselves.
+    /// Pauses the WAL writer, so that asynchronous commits are no longer flushed in the background.
     pub fn stop_its_log_writer(&self) {
         self.signal_log_writer(Signal::STOP);
     }
@@ -23,14 +23,16 @@ impl PostgresServer {
     fn signal_log_writer(&self, signal: Signal) {
         let writer = self.sql("SELECT pid FROM pg_stat_activity WHERE backend_type = 'walwriter'");
         let writer = writer[0].parse().ok().and_then(Pid::from_raw);
-        kill_process(writer.expect("it has one"), signal).expect("it exists");
+        kill_process(writer.expect("the server has a WAL writer"), signal)
+            .expect("the process exists");
     }
 
-    /// Kills all of its processes at once and restarts it.
+    /// Kills all of the server's processes at once (SIGKILL), and restarts it.
     pub fn kill_and_restart(&self) {
         let processes = self.signal_all(Signal::KILL);
         self.end(Signal::KILL);
-        // The next server refuses to start while one of them still uses the shared memory.
+
+        // The new server refuses to start while an old process still uses the shared memory.
         let start = Instant::now();
         let is_there = |process: &i32| {
             let stat = fs::read_to_string(format!("/proc/{process}/stat"));
@@ -39,15 +41,18 @@ impl PostgresServer {
         while processes.iter().any(is_there) && start.elapsed() < PATIENCE {
             thread::sleep(Duration::from_millis(5));
         }
+
         self.launch();
     }
 
-    /// Kills one of its processes. The others end too, and the server recovers by itself. Returns when it answers.
+    /// Kills the WAL writer. The server then terminates its other processes and runs crash
+    /// recovery. Returns once it accepts queries again.
     ///
     /// # Panics
-    /// If it does not recover.
+    /// If the server does not recover.
     pub fn kill_a_process(&self) {
         self.signal_log_writer(Signal::KILL);
+
         let start = Instant::now();
         while !self.log().contains("reinitializing") || self.try_sql("SELECT").is_err() {
             assert!(start.elapsed() < PATIENCE, "no recovery: {}", self.log());
@@ -55,19 +60,20 @@ impl PostgresServer {
         }
     }
 
-    /// Runs one of the client's programs on a database, as the superuser.
+    /// Runs a client program, such as `pg_dump`, against a database as the superuser.
     ///
     /// # Panics
-    /// If it fails.
+    /// If the program fails.
     pub fn run(&self, program: &str, database: &str, arguments: &[&str]) {
-        let (address, port) = (self.options.address.to_string(), self.port.to_string());
+        let address = self.options.address.to_string();
+        let port = self.port.to_string();
         let server = [
             "-h", &address, "-p", &port, "-U", "postgres", "-d", database,
         ];
         run(client(program).args(server).args(arguments));
     }
 
-    /// Lets the server accept writes, or refuses them all.
+    /// Makes transactions read-only by default, or writable again.
     ///
     /// # Panics
     /// If the server cannot be reached.
@@ -78,7 +84,7 @@ impl PostgresServer {
         self.sql("SELECT pg_reload_conf()");
     }
 
-    /// Keeps the row of a key locked that nobody holds.
+    /// Takes a row lock on the row of one free key, and blocks for `duration` before releasing it.
     ///
     /// # Panics
     /// If the server cannot be reached.
@@ -89,14 +95,16 @@ impl PostgresServer {
         ));
     }
 
-    /// Makes a dump, and restores it after this time.
+    /// Dumps the database, waits for `age`, and restores the dump.
     ///
     /// # Panics
-    /// If either fails.
+    /// If the dump or the restore fails.
     pub fn restore_dump(&self, age: Duration) {
         let file = self.folder.path().join("dump");
         self.run("pg_dump", "postgres", &["-Fc", "-f", path(&file)]);
+
         thread::sleep(age);
+
         let options = [
             "--clean",
             "--if-exists",
@@ -106,7 +114,7 @@ impl PostgresServer {
         self.run("pg_restore", "postgres", &options);
     }
 
-    /// Ends the pause after a crash, a promotion or a restore, as an administrator can.
+    /// Ends the recovery pause after a crash, a promotion or a restore, as an administrator can.
     ///
     /// # Panics
     /// If the server cannot be reached.
@@ -114,11 +122,11 @@ impl PostgresServer {
         self.sql("UPDATE pawl.epochs SET quiet_until = now(), replaced_at = '-infinity'");
     }
 
-    /// A standby with the server's current data that receives no further changes. The server's `hba` must allow
-    /// replication.
+    /// Starts a standby that has the server's current data, but receives no further changes. The
+    /// server's `hba` must allow replication.
     ///
     /// # Panics
-    /// If it cannot be created.
+    /// If the standby cannot be created.
     #[must_use]
     pub fn lagging_standby(&self) -> Self {
         let folder = temp_folder();
@@ -138,6 +146,7 @@ impl PostgresServer {
                 path(&data),
             ]),
         );
+
         let standby = Self {
             port: free_port(),
             folder,

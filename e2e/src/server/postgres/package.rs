@@ -1,4 +1,4 @@
-//! The installed package: its programs, the user that they run as, and a template of a new database.
+//! The installed Postgres package: its binaries, and the user that they run as.
 
 use std::{
     fs,
@@ -14,18 +14,19 @@ use tempfile::TempDir;
 /// The command that installs missing programs.
 const INSTALL: &str = "apt-get install postgresql postgresql-client";
 
-/// The folder of the package's newest version, `/usr/lib/postgresql/<version>`.
+/// The directory of the newest installed version, `/usr/lib/postgresql/<version>`.
 ///
 /// # Panics
-/// If the package is missing, with the command that installs it.
+/// If the package is missing.
 pub fn home() -> &'static Path {
     let programs = programs();
     programs.parent().unwrap_or(programs)
 }
 
-/// The folder of the server's programs in the newest installed version.
+/// The `bin` directory of the newest installed version.
 pub(super) fn programs() -> &'static Path {
     static FOUND: OnceLock<PathBuf> = OnceLock::new();
+
     FOUND.get_or_init(|| {
         let versions = fs::read_dir("/usr/lib/postgresql")
             .into_iter()
@@ -43,7 +44,7 @@ pub(super) fn programs() -> &'static Path {
             .max()
             .map_or_else(
                 || missing("postgres", &"it is not in /usr/lib/postgresql"),
-                |found| found.1,
+                |(_, programs)| programs,
             )
     })
 }
@@ -53,7 +54,7 @@ pub(super) fn server_program() -> &'static str {
     path(FOUND.get_or_init(|| programs().join("postgres")))
 }
 
-/// A command that runs as the server's user.
+/// Builds a command that runs as the server's user.
 pub(super) fn as_server_user(program: &str) -> Command {
     let mut command = Command::new("setpriv");
     if server_user().is_some() {
@@ -63,9 +64,12 @@ pub(super) fn as_server_user(program: &str) -> Command {
     command
 }
 
-/// A folder that the server's user may write to. Removes the folders of processes that have ended.
+/// Creates a temporary directory that the server's user can write to.
+///
+/// Also removes the directories left behind by test processes that no longer exist.
 pub(in crate::server) fn temp_folder() -> TempDir {
     const PREFIX: &str = "pawl-e2e-postgres-";
+
     for entry in fs::read_dir(std::env::temp_dir())
         .into_iter()
         .flatten()
@@ -81,12 +85,13 @@ pub(in crate::server) fn temp_folder() -> TempDir {
             drop(fs::remove_dir_all(entry.path()));
         }
     }
+
     let folder = tempfile::Builder::new()
         .prefix(&format!("{PREFIX}{}.", std::process::id()))
         .tempdir()
-        .expect("the folder can be created");
+        .expect("the directory can be created");
     if let Some((user, group)) = server_user() {
-        chown(folder.path(), Some(user), Some(group)).expect("root may give folders away");
+        chown(folder.path(), Some(user), Some(group)).expect("root can change a directory's owner");
     }
     folder
 }
@@ -96,17 +101,20 @@ pub(super) fn missing(program: &str, why: &dyn std::fmt::Display) -> ! {
 }
 
 pub(in crate::server) fn path(path: &Path) -> &str {
-    path.to_str().expect("temporary paths are text")
+    path.to_str().expect("temporary paths are UTF-8")
 }
 
-/// User and group `postgres` if this process is root, because the servers refuse to run as root.
+/// The uid and gid of `postgres` if this process is root, because the servers refuse to run as
+/// root. Otherwise `None`.
 pub(in crate::server) fn server_user() -> Option<(u32, u32)> {
     static FOUND: OnceLock<Option<(u32, u32)>> = OnceLock::new();
+
     *FOUND.get_or_init(|| {
         if !getuid().is_root() {
             return None;
         }
-        let users = fs::read_to_string("/etc/passwd").expect("there are users");
+
+        let users = fs::read_to_string("/etc/passwd").expect("/etc/passwd can be read");
         let line = users.lines().find(|line| line.starts_with("postgres:"));
         let mut fields = line
             .unwrap_or_else(|| missing("postgres", &"there is no user postgres"))
@@ -117,6 +125,7 @@ pub(in crate::server) fn server_user() -> Option<(u32, u32)> {
     })
 }
 
+/// Builds a command for a client program that does not inherit the caller's host, user or database.
 pub(super) fn client(program: &str) -> Command {
     let mut command = Command::new(program);
     command
@@ -137,14 +146,14 @@ pub(super) fn run(command: &mut Command) {
     );
 }
 
-/// The running child processes of a process.
+/// Lists the ids of a process's children.
 pub(super) fn children(of: i32) -> Vec<i32> {
     let processes = fs::read_dir("/proc").into_iter().flatten().flatten();
     processes
         .filter_map(|entry| {
             let process: i32 = entry.file_name().to_str()?.parse().ok()?;
             let stat = fs::read_to_string(entry.path().join("stat")).ok()?;
-            // After the name in parentheses: state and parent.
+            // The name in parentheses is followed by the state and the parent's id.
             let parent: i32 = stat
                 .rsplit_once(')')?
                 .1

@@ -1,4 +1,4 @@
-//! The data of a new server.
+//! Creates the data directory of a new server.
 
 use std::{fs, path::Path, sync::OnceLock};
 
@@ -6,7 +6,7 @@ use rustix::process::getuid;
 
 use super::package::{as_server_user, path, programs, run, temp_folder};
 
-/// Makes a database cluster. This takes seconds.
+/// Creates a new database cluster. This takes several seconds.
 pub(super) fn initdb(data: &Path) {
     let initdb = programs().join("initdb");
     run(as_server_user(path(&initdb)).args([
@@ -23,28 +23,32 @@ pub(super) fn initdb(data: &Path) {
     ]));
 }
 
-/// Copies a database cluster, which all test processes of this machine and user share.
+/// Copies the template cluster, which all of this user's test processes share.
 pub(super) fn copy(data: &Path) {
     // The server's user copies the files, because it must own them.
     run(as_server_user("cp").args(["-a", path(template()), path(data)]));
 }
 
+/// Returns the template's data directory, and creates it on first use.
 fn template() -> &'static Path {
     static MADE: OnceLock<std::path::PathBuf> = OnceLock::new();
+
     MADE.get_or_init(|| {
         let version = programs().parent().and_then(Path::file_name);
         let version = version
             .and_then(|name| name.to_str())
-            .expect("it is a number");
+            .expect("the directory is named after the version");
         let user = getuid().as_raw();
         let template = std::env::temp_dir().join(format!("pawl-e2e-template-{version}-{user}"));
+
         if !template.exists() {
             let folder = temp_folder();
             let data = folder.path().join("data");
             initdb(&data);
-            // The first process wins; the others throw theirs away.
+            // If several processes race, the first rename wins and the others discard their copy.
             drop(fs::rename(&data, &template));
         }
+
         template
     })
 }

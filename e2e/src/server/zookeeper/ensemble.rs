@@ -12,7 +12,8 @@ use crate::server::{
 
 const MEMBERS: usize = 3;
 
-/// Three servers, of which one leads. The first one reaches the others through proxies, so that it can be cut off.
+/// Three servers, one of which is the leader. The first one reaches the others through proxies, so
+/// that a test can isolate it.
 pub struct ZookeeperEnsemble {
     members: Vec<ZookeeperServer>,
     links: Vec<Proxy>,
@@ -21,27 +22,29 @@ pub struct ZookeeperEnsemble {
 }
 
 impl ZookeeperEnsemble {
-    /// Starts them with this tick. A member that receives nothing from the others for `patience` ticks stops to
-    /// serve clients.
+    /// Starts the members with `tick` as their `tickTime`. A member that hears nothing from the
+    /// others for `sync_limit` ticks stops serving clients.
     ///
     /// # Panics
-    /// If they do not start.
+    /// If a server fails to start.
     pub fn start(tick: Duration, patience: u32) -> Self {
         let runtime = runtime::Builder::new_multi_thread()
             .worker_threads(1)
             .enable_all()
             .build()
             .expect("a runtime can be created");
-        // The ports for followers and for elections.
+
+        // Each member has a quorum port, which followers connect to, and an election port.
         let ports: Vec<_> = (0..MEMBERS).map(|_| (free_port(), free_port())).collect();
         let mut links = Vec::new();
         for (port, _) in &ports[1..] {
             let (sender, started) = mpsc::channel();
             let port = *port;
-            // This thread may belong to another runtime, in which `block_on` panics.
+            // The caller may be inside another runtime, where `block_on` would panic.
             runtime.spawn(async move { sender.send(Proxy::start(port).await) });
             links.push(started.recv().expect("the proxy starts"));
         }
+
         let mut members = Vec::new();
         for member in 0..MEMBERS {
             let mut lines = vec![
@@ -55,17 +58,20 @@ impl ZookeeperEnsemble {
                 };
                 lines.push(format!("server.{}=127.0.0.1:{port}:{election}", peer + 1));
             }
+
             let server = ZookeeperServer::new(tick, &lines);
             let data = server.folder.path().join("data");
-            std::fs::create_dir(&data).expect("the folder can be created");
+            std::fs::create_dir(&data).expect("the directory can be created");
             std::fs::write(data.join("myid"), (member + 1).to_string())
-                .expect("the folder can be written");
+                .expect("the directory is writable");
             members.push(server);
         }
-        // The first one starts last, so that it follows.
+
+        // Start the first member last, so that it becomes a follower.
         for member in members.iter().rev() {
             member.launch();
         }
+
         let ensemble = Self {
             members,
             links,
@@ -75,20 +81,20 @@ impl ZookeeperEnsemble {
         ensemble
     }
 
-    /// The ports of the members on 127.0.0.1.
+    /// The members' client ports on 127.0.0.1.
     pub fn ports(&self) -> Vec<u16> {
         self.members.iter().map(ZookeeperServer::port).collect()
     }
 
-    /// Its members. The first one can be cut off.
+    /// All members. Only the first one can be isolated.
     pub fn members(&self) -> &[ZookeeperServer] {
         &self.members
     }
 
-    /// The number of the leader, once there is one.
+    /// Returns the index of the leader, waiting for an election if necessary.
     ///
     /// # Panics
-    /// If there is none for a long time.
+    /// If no leader is elected in time.
     pub fn leader(&self) -> usize {
         let start = Instant::now();
         loop {
@@ -96,12 +102,13 @@ impl ZookeeperEnsemble {
             if let Some(leader) = self.members.iter().position(leads) {
                 return leader;
             }
+
             assert!(start.elapsed() < PATIENCE, "there is no leader");
             sleep(Duration::from_millis(30));
         }
     }
 
-    /// Cuts the first member off from the others, or ends that.
+    /// Isolates the first member from the others, or reconnects it.
     pub fn isolate_first(&self, is_isolated: bool) {
         for link in &self.links {
             link.set(if is_isolated {
@@ -112,18 +119,18 @@ impl ZookeeperEnsemble {
         }
     }
 
-    /// Kills a member and starts it again on its data.
+    /// Kills a member and restarts it with its data.
     ///
     /// # Panics
-    /// If it does not start.
+    /// If the server fails to start.
     pub fn crash_and_restart(&self, member: usize) {
         self.members[member].crash_and_restart();
     }
 
-    /// Kills all members and starts them again on their data.
+    /// Kills all members and restarts them with their data.
     ///
     /// # Panics
-    /// If they do not start.
+    /// If a server fails to start.
     pub fn crash_and_restart_all(&self) {
         for member in &self.members {
             member.kill();
@@ -136,7 +143,7 @@ impl ZookeeperEnsemble {
 
     fn wait(&self) {
         for member in &self.members {
-            assert!(member.wait(), "it does not start: {}", member.log());
+            assert!(member.wait(), "a member failed to start: {}", member.log());
         }
     }
 }
@@ -144,7 +151,8 @@ impl ZookeeperEnsemble {
 impl Drop for ZookeeperEnsemble {
     fn drop(&mut self) {
         self.links.clear();
-        // May be dropped within another runtime, which must not wait for the end of this one.
+        // The ensemble may be dropped inside another runtime, where blocking on the shutdown would
+        // panic.
         if let Some(runtime) = self.runtime.take() {
             runtime.shutdown_background();
         }

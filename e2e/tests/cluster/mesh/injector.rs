@@ -1,4 +1,4 @@
-//! A webhook that adds a mesh's containers to pods, in the order of Istio's.
+//! A webhook that adds the containers of a service mesh to pods, in the same order as Istio does.
 
 use std::{
     io::{self, BufRead as _, BufReader, Read as _, Write as _},
@@ -22,16 +22,20 @@ use rustls::{
 };
 use serde_json::{Value, json};
 
-/// The name of Istio's configuration, so that the API server calls the webhooks in the same order as in a real cluster.
+/// The name of Istio's webhook configuration. With this name, the API server calls the webhooks in
+/// the same order as in a real cluster.
 pub(super) const NAME: &str = "istio-sidecar-injector";
-/// The label of the mesh's pods. Its value says whether their proxy is a native sidecar.
+
+/// The label that selects pods for the mesh. Its value says whether the proxy is a native sidecar.
 pub(super) const LABEL: &str = "mesh.example.org/native";
-/// The port on which the proxy receives the pod's own connections.
+
+/// The port on which the proxy receives the pod's outbound connections.
 pub(super) const PROXY_PORT: u16 = 15_001;
-/// The user whose connections are not captured.
+
+/// The proxy's user id, whose connections are not intercepted.
 pub(super) const PROXY_USER: u32 = 1337;
 
-/// The webhook. Its thread ends when this value is dropped.
+/// The webhook server. Dropping this value stops its thread.
 pub(super) struct Injector {
     authority: Authority,
     address: SocketAddr,
@@ -40,12 +44,14 @@ pub(super) struct Injector {
 }
 
 impl Injector {
-    /// Listens on an address of this machine that the API server can reach.
+    /// Starts the server on `ip`, which must be an address of this machine that the API server can
+    /// reach.
     pub(super) fn start(ip: IpAddr) -> Self {
         let authority = Authority::new("mesh");
         let tls = server_config(&authority.issue(&[&ip.to_string()], false));
         let listener = TcpListener::bind((ip, 0)).unwrap();
         let address = listener.local_addr().unwrap();
+
         let is_over = Arc::new(AtomicBool::new(false));
         let ending = Arc::clone(&is_over);
         let thread = std::thread::spawn(move || {
@@ -59,6 +65,7 @@ impl Injector {
                 }
             }
         });
+
         Self {
             authority,
             address,
@@ -67,7 +74,7 @@ impl Injector {
         }
     }
 
-    /// The configuration for the API server.
+    /// Returns the manifest of the `MutatingWebhookConfiguration`.
     pub(super) fn configuration(&self) -> String {
         json!({
             "apiVersion": "admissionregistration.k8s.io/v1", "kind": "MutatingWebhookConfiguration",
@@ -90,7 +97,8 @@ impl Injector {
 impl Drop for Injector {
     fn drop(&mut self) {
         self.is_over.store(true, Ordering::Relaxed);
-        // Wakes the thread; fails if it has ended.
+        // Wake the thread, which is blocked in `accept`. The connection fails if it has already
+        // exited.
         let _ = TcpStream::connect(self.address);
         if let Some(thread) = self.thread.take() {
             let _ = thread.join();
@@ -102,17 +110,21 @@ fn server_config(identity: &Identity) -> Arc<ServerConfig> {
     let certificate = CertificateDer::from_pem_slice(identity.certificate.as_bytes()).unwrap();
     let key = PrivateKeyDer::from_pem_slice(identity.key.as_bytes()).unwrap();
     let provider = Arc::new(rustls::crypto::ring::default_provider());
-    let builder = ServerConfig::builder_with_provider(provider);
-    let builder = builder.with_safe_default_protocol_versions().unwrap();
-    let config = builder.with_no_client_auth();
-    Arc::new(config.with_single_cert(vec![certificate], key).unwrap())
+    let config = ServerConfig::builder_with_provider(provider)
+        .with_safe_default_protocol_versions()
+        .unwrap()
+        .with_no_client_auth()
+        .with_single_cert(vec![certificate], key)
+        .unwrap();
+    Arc::new(config)
 }
 
-/// Answers one review on each connection.
+/// Reads one `AdmissionReview` request from a connection, and responds with a patch.
 fn answer(stream: TcpStream, tls: Arc<ServerConfig>) -> io::Result<()> {
     stream.set_read_timeout(Some(Duration::from_secs(10)))?;
     let connection = ServerConnection::new(tls).map_err(io::Error::other)?;
     let mut reader = BufReader::new(StreamOwned::new(connection, stream));
+
     let mut length = 0;
     loop {
         let mut line = String::new();
@@ -125,8 +137,10 @@ fn answer(stream: TcpStream, tls: Arc<ServerConfig>) -> io::Result<()> {
             length = value.trim().parse().map_err(io::Error::other)?;
         }
     }
+
     let mut body = vec![0; length];
     reader.read_exact(&mut body)?;
+
     let review: Value = serde_json::from_slice(&body)?;
     let patch = patch(&review["request"]["object"]).to_string();
     let answer = json!({
@@ -141,12 +155,14 @@ fn answer(stream: TcpStream, tls: Arc<ServerConfig>) -> io::Result<()> {
         "HTTP/1.1 200 OK\r\nContent-Type: application/json\r\nConnection: close\r\nContent-Length: {}\r\n\r\n",
         answer.len()
     );
+
     let stream = reader.get_mut();
     stream.write_all((head + &answer).as_bytes())?;
     stream.conn.send_close_notify();
     stream.flush()
 }
 
+/// Returns the JSON patch that adds the validation container and the proxy to a pod.
 fn patch(pod: &Value) -> Value {
     let container = |name: &str, user: u32, script: &str| {
         json!({
@@ -158,11 +174,14 @@ fn patch(pod: &Value) -> Value {
         })
     };
     let first = |container: &Value| json!({"op": "add", "path": "/spec/initContainers/0", "value": container});
-    // It can reach the API server until the rules are set.
+
+    // The validation container holds up the pod until the iptables rules are installed, which it
+    // detects by no longer reaching the API server.
     let check = "while (exec 3<>/dev/tcp/$KUBERNETES_SERVICE_HOST/$KUBERNETES_SERVICE_PORT) 2>/dev/null; do sleep 0.1; done";
     let check = container("istio-validation", PROXY_USER + 1, check);
     let forward = format!("exec socat TCP-LISTEN:{PROXY_PORT},fork,reuseaddr TCP:redis:6379");
     let mut proxy = container("istio-proxy", PROXY_USER, &forward);
+
     if pod["metadata"]["labels"][LABEL] == "true" {
         proxy["restartPolicy"] = "Always".into();
         let listens = format!("exec 3<>/dev/tcp/127.0.0.1/{PROXY_PORT}");

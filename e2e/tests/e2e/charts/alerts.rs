@@ -1,4 +1,5 @@
-//! Tests of the alert rules with promtool: each rule fires for its fault and is silent otherwise.
+//! Tests of the alert rules, run with promtool. Each rule must fire on the problem that it detects
+//! and stay silent otherwise.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -17,11 +18,13 @@ fn tests_file() -> PathBuf {
     folder("pawl").join("testdata/alerts.test.yaml")
 }
 
+/// Runs promtool and asserts that it succeeds.
 fn promtool(arguments: &[&str]) {
     let output = Command::new("promtool")
         .args(arguments)
         .output()
         .expect("promtool is not installed: apt-get install prometheus");
+
     let said = [output.stdout, output.stderr].concat();
     assert!(
         output.status.success(),
@@ -30,12 +33,13 @@ fn promtool(arguments: &[&str]) {
     );
 }
 
+/// Returns the alert rules of all groups.
 fn rules() -> Vec<Value> {
     let file: Value = serde_yaml::from_str(&read(&rules_file())).expect("valid YAML");
-    let groups = file["groups"].as_array().expect("it has groups");
+    let groups = file["groups"].as_array().expect("the file has groups");
     groups
         .iter()
-        .flat_map(|group| group["rules"].as_array().expect("it has rules"))
+        .flat_map(|group| group["rules"].as_array().expect("a group has rules"))
         .cloned()
         .collect()
 }
@@ -49,33 +53,40 @@ fn each_rule_fires_in_its_fault_and_is_silent_otherwise() {
 /// Every rule has a test in which it fires and one in which it does not.
 #[test]
 fn each_rule_has_a_fault_and_a_silence() {
-    let tests: Value = serde_yaml::from_str(&read(&tests_file())).expect("valid YAML");
+    let file: Value = serde_yaml::from_str(&read(&tests_file())).expect("valid YAML");
+    let tests = file["tests"].as_array().expect("the file has tests");
+
     let mut seen: BTreeMap<&str, BTreeSet<bool>> = BTreeMap::new();
-    let tests = tests["tests"].as_array().expect("it has tests");
     for test in tests {
-        for case in test["alert_rule_test"].as_array().expect("it has cases") {
-            let name = case["alertname"].as_str().expect("it names its rule");
+        for case in test["alert_rule_test"]
+            .as_array()
+            .expect("a test has cases")
+        {
+            let name = case["alertname"].as_str().expect("a case names its rule");
             let fires = case["exp_alerts"]
                 .as_array()
                 .is_some_and(|alerts| !alerts.is_empty());
             seen.entry(name).or_default().insert(fires);
         }
     }
+
     for rule in rules() {
         let name = rule["alert"].as_str().expect("a rule has a name");
         assert_eq!(
             seen.get(name),
             Some(&BTreeSet::from([false, true])),
-            "{name} has to be tested both ways"
+            "{name} must be tested both firing and silent"
         );
     }
 }
 
-/// Every rule has a section in the documentation, and uses only documented metrics.
+/// Every rule has a section in the troubleshooting guide, links to that section, and uses only
+/// documented metrics.
 #[test]
 fn each_rule_is_explained_and_asks_for_metrics_that_are_documented() {
     let explained = read(&root().join("docs/troubleshooting.md"));
     let metrics = read(&root().join("docs/metrics.md"));
+
     let mut names = Vec::new();
     for rule in rules() {
         let name = rule["alert"]
@@ -86,6 +97,7 @@ fn each_rule_is_explained_and_asks_for_metrics_that_are_documented() {
             explained.contains(&format!("\n### {name}\n")),
             "{name} is not in docs/troubleshooting.md"
         );
+
         let link = rule["annotations"]["runbook_url"]
             .as_str()
             .unwrap_or_default();
@@ -98,6 +110,7 @@ fn each_rule_is_explained_and_asks_for_metrics_that_are_documented() {
                 .contains(&rule["labels"]["severity"].as_str().unwrap_or_default()),
             "{name}"
         );
+
         let expression = rule["expr"].as_str().expect("a rule has an expression");
         for metric in pawl_metrics(expression) {
             assert!(
@@ -105,17 +118,20 @@ fn each_rule_is_explained_and_asks_for_metrics_that_are_documented() {
                 "{name}: {metric} is not documented"
             );
         }
+
         names.push(name);
     }
+
     let sections = explained.matches("\n### Pawl").count();
     assert_eq!(
         sections,
         names.len(),
-        "docs/troubleshooting.md tells of a rule that is not there"
+        "docs/troubleshooting.md describes a rule that does not exist"
     );
 }
 
-/// The metrics in an expression by their documented names: histograms without their suffix.
+/// Returns the names of Pawl's metrics in a PromQL expression. Histogram suffixes are removed,
+/// because the documentation lists histograms without them.
 fn pawl_metrics(expression: &str) -> BTreeSet<String> {
     expression
         .split(|c: char| !c.is_ascii_alphanumeric() && c != '_')

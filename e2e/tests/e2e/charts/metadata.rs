@@ -1,5 +1,5 @@
-//! `Chart.yaml` against the charts and the repository: Artifact Hub shows what it says. And the manifests for clusters
-//! without Helm.
+//! Tests that `Chart.yaml`, which Artifact Hub displays, agrees with the charts and the repository.
+//! Also generates the plain manifests for clusters without Helm.
 
 use std::process::Command;
 
@@ -11,14 +11,16 @@ use pawl_e2e::chart::{
 };
 use serde_json::Value;
 
-/// Where the repository's files are on the web.
+/// The URL prefix under which GitHub serves the repository's files.
 const RAW: &str = "https://raw.githubusercontent.com/pawl-dev/pawl/main/";
 
+/// Parses the `Chart.yaml` of a chart.
 fn about(chart: &str) -> Value {
     serde_yaml::from_str(&read(&folder(chart).join("Chart.yaml"))).expect("Chart.yaml is YAML")
 }
 
-/// The list in an annotation for Artifact Hub. Empty if there is none.
+/// Parses the YAML list in the annotation `artifacthub.io/<name>`. Returns an empty list if the
+/// annotation is missing.
 fn list(about: &Value, name: &str) -> Vec<Value> {
     let text = &about["annotations"][format!("artifacthub.io/{name}")];
     text.as_str().map_or_else(Vec::new, |text| {
@@ -33,9 +35,11 @@ fn artifact_hub_shows_the_images_that_the_chart_uses() {
         let output = helm.template(chart, &[]).expect("the chart renders");
         let listed: Vec<Value> = list(&about(chart), "images");
         let listed: Vec<&str> = listed.iter().filter_map(|i| i["image"].as_str()).collect();
+
         for image in &listed {
             assert!(output.contains(image), "{chart} does not use {image}");
         }
+
         let used = output.match_indices("ghcr.io/pawl-dev/");
         for (place, _) in used {
             let image = output[place..].split(['"', '\n', ' ']).next();
@@ -50,6 +54,7 @@ fn artifact_hub_shows_the_definition_and_examples_of_the_documentation() {
     let about = about("pawl");
     let definition: Value =
         serde_yaml::from_str(&read(&root().join("crds/lockpolicies.pawl.dev.yaml"))).unwrap();
+
     let listed = &list(&about, "crds")[0];
     assert_eq!(listed["name"], definition["metadata"]["name"]);
     assert_eq!(listed["kind"], definition["spec"]["names"]["kind"]);
@@ -58,13 +63,14 @@ fn artifact_hub_shows_the_definition_and_examples_of_the_documentation() {
     let examples = list(&about, "crdsExamples");
     assert!(examples.len() >= 3, "only {} examples", examples.len());
     let documented: Vec<Value> = std::fs::read_dir(root().join("docs/examples"))
-        .expect("there are examples")
-        .flat_map(|entry| documents(&read(&entry.expect("the folder can be read").path())))
+        .expect("docs/examples exists")
+        .flat_map(|entry| documents(&read(&entry.expect("the directory is readable").path())))
         .collect();
+
     for example in examples {
         assert!(
             documented.contains(&example),
-            "{} is not as in docs/examples",
+            "{} does not match any file in docs/examples",
             example["metadata"]["name"]
         );
     }
@@ -74,6 +80,7 @@ fn artifact_hub_shows_the_definition_and_examples_of_the_documentation() {
 fn artifact_hub_shows_changes_links_and_an_icon() {
     for chart in ALL {
         let about = about(chart);
+
         for change in list(&about, "changes") {
             let kind = change["kind"].as_str().unwrap_or_default();
             let kinds = [
@@ -86,11 +93,13 @@ fn artifact_hub_shows_changes_links_and_an_icon() {
             ];
             assert!(kinds.contains(&kind), "{chart}: {change}");
         }
+
         assert!(!list(&about, "changes").is_empty(), "{chart}");
         assert!(!list(&about, "links").is_empty(), "{chart}");
+
         let icon = about["icon"].as_str().and_then(|url| url.strip_prefix(RAW));
         let icon = icon.unwrap_or_else(|| panic!("{chart}: the icon is not in the repository"));
-        assert!(root().join(icon).exists(), "{chart}: there is no {icon}");
+        assert!(root().join(icon).exists(), "{chart}: {icon} does not exist");
     }
 }
 
@@ -104,14 +113,17 @@ fn golden_plain_manifests() {
         "{}",
         String::from_utf8_lossy(&output.stderr)
     );
+
     let made = String::from_utf8(output.stdout).expect("YAML is UTF-8");
     expect_file![root().join("manifests/pawl.yaml")].assert_eq(&made);
-    // They are the objects of the chart and its namespace, without the hooks, which need Helm.
+
+    // The manifests consist of the namespace and the chart's objects. Hooks are left out, because
+    // they need Helm.
     let objects = documents(&made);
     assert_eq!(objects[0]["kind"], "Namespace");
     assert_eq!(
         objects[1..],
         Helm::new().objects("pawl", &["--no-hooks"]),
-        "the manifests are not the chart"
+        "the manifests differ from the chart"
     );
 }

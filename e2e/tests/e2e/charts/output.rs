@@ -1,7 +1,7 @@
-//! Tests of the rendered charts, for sets of values that together use every part of them.
+//! Tests of the rendered charts, with sets of values that together cover every template.
 //!
-//! `testdata/<name>.values.yaml` is rendered to `testdata/<name>.golden.yaml`. Its line `# helm: …` contains additional
-//! arguments.
+//! Each `testdata/<name>.values.yaml` is rendered to `testdata/<name>.golden.yaml`. A comment line
+//! `# helm: …` in the values file passes extra arguments to helm.
 
 use std::path::PathBuf;
 
@@ -9,11 +9,11 @@ use expect_test::expect_file;
 use pawl_e2e::chart::{ALL, folder, helm::Helm, read};
 use serde_json::Value;
 
-/// The sets of values of a chart: the file and the arguments for helm.
+/// Returns each values file of a chart, with the helm arguments that render it.
 fn sets(chart: &str) -> Vec<(PathBuf, Vec<String>)> {
     let mut sets: Vec<_> = std::fs::read_dir(folder(chart).join("testdata"))
-        .expect("there are sets of values")
-        .map(|entry| entry.expect("the folder can be read").path())
+        .expect("the testdata directory exists")
+        .map(|entry| entry.expect("the directory is readable").path())
         .filter(|path| path.to_string_lossy().ends_with(".values.yaml"))
         .map(|path| {
             let text = read(&path);
@@ -27,6 +27,7 @@ fn sets(chart: &str) -> Vec<(PathBuf, Vec<String>)> {
             (path, arguments)
         })
         .collect();
+
     sets.sort();
     assert!(sets.len() >= 3, "{chart}: only {} sets", sets.len());
     sets
@@ -41,17 +42,20 @@ fn golden_what_helm_renders() {
     let helm = Helm::new();
     for chart in ALL {
         for (path, arguments) in sets(chart) {
-            let made = helm.template(chart, &words(&arguments));
-            let made = made.unwrap_or_else(|error| panic!("{}: {error}", path.display()));
+            let rendered = helm
+                .template(chart, &words(&arguments))
+                .unwrap_or_else(|error| panic!("{}: {error}", path.display()));
+
             let name = path
                 .to_string_lossy()
                 .replace(".values.yaml", ".golden.yaml");
-            expect_file![PathBuf::from(name)].assert_eq(&made);
+            expect_file![PathBuf::from(name)].assert_eq(&rendered);
         }
     }
 }
 
-/// GitOps tools render repeatedly. An object that differs without a change of the values would be applied each time.
+/// GitOps tools render a chart over and over. They would reapply any object that changes although
+/// the values did not.
 #[test]
 fn the_same_values_always_render_the_same() {
     let helm = Helm::new();
@@ -65,16 +69,19 @@ fn the_same_values_always_render_the_same() {
                 path.display()
             );
         }
-        // Templates must not query the cluster, because renderers without a cluster cannot answer.
-        for entry in
-            std::fs::read_dir(folder(chart).join("templates")).expect("there are templates")
+
+        // Templates must not use randomness, the time or the state of the release. They must not
+        // query the cluster either, because some renderers have no access to one.
+        for entry in std::fs::read_dir(folder(chart).join("templates"))
+            .expect("the templates directory exists")
         {
-            let path = entry.expect("the folder can be read").path();
+            let path = entry.expect("the directory is readable").path();
             let text = if path.is_file() {
                 read(&path)
             } else {
                 String::new()
             };
+
             for word in [
                 "lookup ",
                 "randAlpha",
@@ -109,6 +116,7 @@ fn helm_lint_passes() {
                 &arguments[1],
                 &path,
             ];
+
             let said = helm.run(values);
             assert!(
                 said.is_ok(),
@@ -134,11 +142,13 @@ fn objects_carry_the_recommended_labels_and_restricted_security_contexts() {
                     object["kind"],
                     object["metadata"]["name"]
                 );
+
                 let labels = &object["metadata"]["labels"];
                 for label in ["name", "instance", "version", "managed-by", "component"] {
                     let label = format!("app.kubernetes.io/{label}");
                     assert!(labels[&label].is_string(), "{name} has no {label}");
                 }
+
                 let template = match object["kind"].as_str() {
                     Some("Pod") => &object["spec"],
                     _ => &object["spec"]["template"]["spec"],
@@ -150,18 +160,22 @@ fn objects_carry_the_recommended_labels_and_restricted_security_contexts() {
             }
         }
     }
+
     assert!(containers > 10, "only {containers} containers");
 }
 
-/// Checks the Pod Security Standard `restricted`, and resource requests.
+/// Asserts that a container meets the `restricted` Pod Security Standard, requests memory, and pins
+/// its image by tag or digest.
 fn restricted(name: &str, pod: &Value, container: &Value) {
     let of_pod = &pod["securityContext"];
     let context = &container["securityContext"];
+
     assert_eq!(of_pod["runAsNonRoot"], true, "{name}");
     assert_eq!(of_pod["seccompProfile"]["type"], "RuntimeDefault", "{name}");
     assert_eq!(context["allowPrivilegeEscalation"], false, "{name}");
     assert_eq!(context["readOnlyRootFilesystem"], true, "{name}");
     assert_eq!(context["capabilities"]["drop"][0], "ALL", "{name}");
+
     assert!(
         container["resources"]["requests"]["memory"].is_string(),
         "{name} requests no memory"
@@ -174,8 +188,8 @@ fn restricted(name: &str, pod: &Value, container: &Value) {
     );
 }
 
-/// The check creates a pod by a dry run. In a namespace that the webhook does not review it would fail, and so would
-/// `helm install`.
+/// The startup check creates a pod in a dry run. If the webhook does not cover the pod's namespace,
+/// the check fails, and so does `helm install`.
 #[test]
 fn the_startup_check_needs_a_namespace_that_the_webhook_reviews() {
     let helm = Helm::new();
@@ -187,7 +201,9 @@ fn the_startup_check_needs_a_namespace_that_the_webhook_reviews() {
             jobs.map(|job| job["spec"]["template"]["spec"]["containers"][0]["args"][1].clone());
         arguments.collect::<Vec<_>>()
     };
+
     assert_eq!(checks(selector), Vec::<Value>::new());
+
     let named = format!("{selector},startupCheck.namespace=shop");
     assert_eq!(checks(&named), ["--namespace=shop"]);
 }

@@ -1,8 +1,9 @@
-//! Tests that invalid values are refused before anything is applied, with the name of the value.
+//! Tests that invalid values are rejected before anything is applied, and that the error names the
+//! value.
 
 use pawl_e2e::chart::helm::Helm;
 
-/// The chart, the arguments, and the expected texts in the refusal.
+/// Each case is a chart, the arguments for helm, and the strings that the error must contain.
 const REFUSED: &[(&str, &[&str], &[&str])] = &[
     (
         "pawl",
@@ -130,7 +131,8 @@ fn invalid_values_are_refused_with_their_name() {
         let refusal = helm
             .template(chart, arguments)
             .err()
-            .unwrap_or_else(|| panic!("{chart} {arguments:?} is not refused"));
+            .unwrap_or_else(|| panic!("{chart} {arguments:?} is not rejected"));
+
         for word in *said {
             assert!(
                 refusal.contains(word),
@@ -140,7 +142,8 @@ fn invalid_values_are_refused_with_their_name() {
     }
 }
 
-/// A parent chart may use `pawl.enabled` as its condition, and passes its global values to this chart.
+/// A parent chart may use `pawl.enabled` as its condition, and passes its global values to this
+/// chart.
 #[test]
 fn the_values_of_a_parent_chart_are_accepted() {
     let helm = Helm::new();

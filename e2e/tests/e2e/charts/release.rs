@@ -1,4 +1,4 @@
-//! The files of a release that need no compiler: `scripts/release documents`.
+//! Tests `scripts/release documents`, which generates the release files that need no compiler.
 
 use std::{collections::BTreeMap, process::Command};
 
@@ -8,7 +8,7 @@ use tempfile::TempDir;
 
 #[test]
 fn a_release_has_charts_manifests_notes_checksums_and_provenance() {
-    let folder = TempDir::with_prefix("pawl-release-").expect("a folder can be made");
+    let folder = TempDir::with_prefix("pawl-release-").expect("the directory can be created");
     let output = Command::new(root().join("scripts/release"))
         .arg("documents")
         .env("FOLDER", folder.path())
@@ -26,11 +26,13 @@ fn a_release_has_charts_manifests_notes_checksums_and_provenance() {
         .filter_map(|line| line.split_once("  "))
         .map(|(sum, name)| (name, sum))
         .collect();
+
     let checked = Command::new("sha256sum")
         .args(["--check", "--strict", "--quiet", "SHA256SUMS"])
         .current_dir(folder.path())
         .status();
     assert!(checked.is_ok_and(|status| status.success()));
+
     let version = env!("CARGO_PKG_VERSION");
     for name in [
         &format!("pawl-{version}.tgz"),
@@ -48,11 +50,19 @@ fn a_release_has_charts_manifests_notes_checksums_and_provenance() {
         provenance["predicateType"],
         "https://slsa.dev/provenance/v1"
     );
-    let subjects = provenance["subject"].as_array().expect("it has subjects");
-    assert_eq!(subjects.len(), sums.len() - 1, "all files but itself");
+
+    let subjects = provenance["subject"]
+        .as_array()
+        .expect("the provenance has subjects");
+    assert_eq!(
+        subjects.len(),
+        sums.len() - 1,
+        "the provenance covers every other file"
+    );
     for subject in subjects {
         let name = subject["name"].as_str().unwrap_or_default();
         assert_eq!(subject["digest"]["sha256"], sums[name], "{name}");
     }
+
     assert!(read(&folder.path().join("notes.md")).contains("\n- "));
 }

@@ -1,5 +1,7 @@
-//! Tests of the charts on a real API server: it accepts every object, admission policies and roles give each account
-//! only the permissions that it needs, and `helm uninstall` removes everything.
+//! Tests of the charts on a real API server.
+//!
+//! The server must accept every object, roles and admission policies must give each account only
+//! the permissions that it needs, and `helm uninstall` must remove everything.
 
 use kube::Client;
 use pawl_e2e::{
@@ -20,32 +22,37 @@ mod release;
 
 pub(super) const NAMESPACE: &str = "pawl-system";
 
-/// An API server with the chart `pawl` installed, and the namespace `shop`.
+/// An API server with the namespaces `pawl-system`, `bank` and `shop`, on which tests install the
+/// charts.
 pub(super) struct Cluster {
     pub(super) server: KubernetesServer,
     pub(super) helm: Helm,
 }
 
 impl Cluster {
+    /// Starts an API server without any chart installed.
     pub(super) async fn bare() -> Self {
         let server = KubernetesServer::start();
         for namespace in [NAMESPACE, "bank", "shop"] {
             server.namespace(namespace).await;
         }
+
         Self {
             server,
             helm: Helm::new(),
         }
     }
 
+    /// Starts an API server and installs the chart `pawl` with its default values.
     pub(super) async fn installed() -> Self {
         let cluster = Self::bare().await;
         cluster.helm("install", "pawl", &[]);
         cluster
     }
 
-    /// Runs `helm install|upgrade` for a chart, with the chart's name as the release's. Hooks are disabled, because
-    /// there are no controllers and they would never finish.
+    /// Runs `helm install` or `helm upgrade` for a chart. The release is named after the chart.
+    ///
+    /// Hooks are disabled, because they would never finish on a server without controllers.
     pub(super) fn helm(&self, verb: &str, chart: &str, arguments: &[&str]) {
         let path = folder(chart).display().to_string();
         self.run(
@@ -71,12 +78,13 @@ impl Cluster {
             "--kubeconfig",
             &kubeconfig,
         ];
+
         if let Err(error) = self.helm.run(fixed.iter().chain(arguments)) {
             panic!("helm {verb} {chart}: {error}");
         }
     }
 
-    /// A client that impersonates this user.
+    /// Returns a client that impersonates `user`.
     pub(super) fn client_as(&self, user: &str) -> Client {
         let mut config = self.server.config_of(self.server.admin());
         config.auth_info.impersonate = Some(user.to_owned());

@@ -1,4 +1,5 @@
-//! Tests that the documentation of the values is generated from `values.yaml`.
+//! Generates each chart's README and schema from its `values.yaml`, and tests that every value is
+//! used.
 
 use expect_test::expect_file;
 use pawl_e2e::chart::{ALL, folder, read, readme, schema, values};
@@ -29,11 +30,14 @@ fn every_value_is_used() {
         let templates = templates(&folder(chart).join("templates"));
         for field in values::read(&read(&folder(chart).join("values.yaml"))) {
             let last = field.path.last().expect("a path has a last key");
-            // Templates often assign a group to a variable, so only the last part of the path is searched for.
+
+            // Templates often assign a group of values to a variable, so search only for the last
+            // segment of the path.
             let step = format!(".{last}");
             let is_used = templates.match_indices(&step).any(|(place, _)| {
                 !templates[place + step.len()..].starts_with(|c: char| c.is_ascii_alphanumeric())
             });
+
             assert!(
                 is_used,
                 "{chart}: no template uses {}",
@@ -43,10 +47,11 @@ fn every_value_is_used() {
     }
 }
 
+/// Concatenates all files in a directory and its subdirectories.
 fn templates(folder: &std::path::Path) -> String {
     let mut text = String::new();
-    for entry in std::fs::read_dir(folder).expect("there are templates") {
-        let path = entry.expect("the folder can be read").path();
+    for entry in std::fs::read_dir(folder).expect("the templates directory exists") {
+        let path = entry.expect("the directory is readable").path();
         if path.is_dir() {
             text.push_str(&templates(&path));
         } else {

@@ -1,4 +1,5 @@
-//! Tests certificate rotation under load: the API server calls the webhook while its certificate changes.
+//! Tests certificate rotation under load: the API server calls the webhook while its certificate
+//! changes.
 
 use std::{sync::Arc, time::Duration};
 
@@ -20,13 +21,15 @@ use tokio::{
 
 use super::world::{NAMESPACE, PATIENCE, World};
 
-/// The number of rotations, and of reviews per second.
+/// How many certificate rotations the test observes.
 const ROTATIONS: u32 = 3;
+/// The target rate of admission reviews.
 const RATE: u32 = 50;
-/// Maximum number of concurrent reviews. More would not increase the rate, and would delay the rotation's own calls.
+/// The maximum number of concurrent reviews. More would not increase the rate, and would delay the
+/// API calls of the rotation itself.
 const UNDER_WAY: usize = 20;
 
-/// A source that returns the same policy for every name.
+/// A policy source that returns the same policy for every name.
 struct Same(Arc<LockPolicy>);
 
 impl Policies for Same {
@@ -46,19 +49,21 @@ fn pod() -> Pod {
     serde_json::from_value(pod).unwrap()
 }
 
+/// Returns the metric line with the certificate's expiry, which changes with each rotation.
 fn expiry(registry: &Registry) -> String {
     let mut text = Vec::new();
     TextEncoder::new()
         .encode(&registry.gather(), &mut text)
         .unwrap();
     let text = String::from_utf8(text).unwrap();
+
     let mut lines = text.lines();
     let line =
         lines.find(|line| line.starts_with("pawl_operator_certificate_expiry_timestamp_seconds"));
     line.unwrap().to_owned()
 }
 
-/// The configuration of a webhook that finds a policy for every name.
+/// Returns the configuration of a webhook that finds a policy for every name.
 fn webhook() -> inject::Config {
     let policy = json!({
         "apiVersion": "pawl.dev/v1alpha1", "kind": "LockPolicy", "metadata": {"name": "payments"},
@@ -77,7 +82,8 @@ fn webhook() -> inject::Config {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn no_review_fails_while_the_certificate_is_rotated() {
     let world = World::new().await;
-    let (readiness, registry) = (Readiness::new(), Registry::new());
+    let readiness = Readiness::new();
+    let registry = Registry::new();
     let config = SelfSignedConfig {
         client: world.client.clone(),
         configuration: "00-pawl-inject".to_owned(),
@@ -98,6 +104,7 @@ async fn no_review_fails_while_the_certificate_is_rotated() {
         &registry,
     )
     .unwrap();
+
     let tls = inject::server_config(certs.resolver());
     let webhook = Webhook::new(webhook(), &registry).unwrap();
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -105,14 +112,15 @@ async fn no_review_fails_while_the_certificate_is_rotated() {
     let mut servers = JoinSet::new();
     servers.spawn(certs.run());
     servers.spawn(webhook.serve(listener, tls, std::future::pending()));
+
     let start = Instant::now();
     while !readiness.is_ready() {
-        assert!(start.elapsed() < PATIENCE, "never ready");
+        assert!(start.elapsed() < PATIENCE, "the webhook never became ready");
         sleep(Duration::from_millis(20)).await;
     }
 
-    // A call on an existing connection does not test certificates. The API server closes connections at its own limit
-    // from time to time, and the test counts new handshakes below.
+    // A review on an existing connection does not exercise the new certificate. This test relies on
+    // the API server opening new connections from time to time.
     let pods = world.pods("default");
     let dry_run = PostParams {
         dry_run: true,
@@ -120,15 +128,21 @@ async fn no_review_fails_while_the_certificate_is_rotated() {
     };
     let mut reviews = JoinSet::new();
     let mut ticks = interval(Duration::from_secs(1) / RATE);
-    // Ticks that a busy machine delays are made up for.
+    // Catch up on ticks that a busy machine has delayed.
     ticks.set_missed_tick_behavior(MissedTickBehavior::Burst);
-    let (mut shown, mut rotations, mut done) = (expiry(&registry), 0, 0_u32);
+    let mut last_expiry = expiry(&registry);
+    let mut rotations = 0;
+    let mut done = 0_u32;
+
     let start = Instant::now();
     while rotations < ROTATIONS {
         assert!(start.elapsed() < PATIENCE * 2, "{rotations} rotations");
         ticks.tick().await;
-        let (pods, dry_run) = (pods.clone(), dry_run.clone());
+
+        let pods = pods.clone();
+        let dry_run = dry_run.clone();
         reviews.spawn(async move { pods.create(&dry_run, &pod()).await });
+
         let mut ended = reviews.try_join_next();
         if ended.is_none() && reviews.len() >= UNDER_WAY {
             ended = reviews.join_next().await;
@@ -138,18 +152,21 @@ async fn no_review_fails_while_the_certificate_is_rotated() {
             done += 1;
             ended = reviews.try_join_next();
         }
+
         let now = expiry(&registry);
-        if now != shown {
-            shown = now;
+        if now != last_expiry {
+            last_expiry = now;
             rotations += 1;
         }
     }
+
     while let Some(review) = reviews.join_next().await {
         review.unwrap().expect("no review fails");
         done += 1;
     }
+
     let seconds = start.elapsed().as_secs_f64();
-    // A busy machine asks more rarely. Each rotation must still have seen reviews.
+    // A busy machine sends fewer reviews, but there must still be enough for each rotation.
     println!("{done} reviews in {seconds:.1} s, {rotations} rotations");
     assert!(done >= 100 * ROTATIONS, "{done} reviews");
 }

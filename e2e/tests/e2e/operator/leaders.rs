@@ -1,4 +1,4 @@
-//! Tests that there is at most one writer at any time.
+//! Tests of leader election: at most one operator writes at any time.
 
 use std::time::Duration;
 
@@ -10,6 +10,7 @@ use tokio::time::{Instant, sleep};
 
 use super::world::{NAMESPACE, Operator, PATIENCE, World, condition};
 
+/// Returns the number of successful reconciliations.
 async fn reconciles(operator: &Operator) -> f64 {
     let metrics = operator.metrics().await;
     metrics
@@ -18,7 +19,7 @@ async fn reconciles(operator: &Operator) -> f64 {
         .unwrap_or_default()
 }
 
-/// Checks that a new policy gets its status.
+/// Creates a policy and waits until the current leader has accepted it.
 async fn works(world: &World, name: &str) {
     world
         .policy("shop", name, &json!({"backend": {"memory": {}}}))
@@ -34,26 +35,29 @@ async fn works(world: &World, name: &str) {
 async fn a_paused_leader_is_succeeded_and_writes_no_more() {
     let world = World::new().await;
     world.server.namespace("shop").await;
+
     let first = world.operator("pawl-operator-a");
     first.ready().await;
     first.until_it_leads().await;
+
     let second = world.operator("pawl-operator-b");
     second.ready().await;
     assert!(!second.leads().await);
     works(&world, "one").await;
 
+    // The second operator takes over from a paused leader, but only after the Lease has expired.
     first.process.signal(Signal::STOP);
     let paused = Instant::now();
     second.until_it_leads().await;
     let waited = paused.elapsed();
     assert!(
         waited > Duration::from_secs(8),
-        "it took over after {waited:?}"
+        "the takeover happened after {waited:?}"
     );
-    assert!(waited < PATIENCE, "it took over after {waited:?}");
+    assert!(waited < PATIENCE, "the takeover happened after {waited:?}");
     works(&world, "two").await;
 
-    // The old leader resumes with pending work, and must drop it.
+    // The former leader resumes with pending work, which it must drop.
     world
         .policy("shop", "three", &json!({"backend": {"memory": {}}}))
         .await;
@@ -63,33 +67,38 @@ async fn a_paused_leader_is_succeeded_and_writes_no_more() {
     while first.leads().await {
         assert!(
             start.elapsed() < PATIENCE,
-            "two lead: {}",
+            "the former leader still leads: {}",
             first.process.log()
         );
         sleep(Duration::from_millis(20)).await;
     }
+
     let before = reconciles(&first).await;
     works(&world, "five").await;
     assert_eq!(
         reconciles(&first).await.to_bits(),
         before.to_bits(),
-        "it wrote while another one led"
+        "the former leader reconciled after the takeover"
     );
     assert!(second.leads().await);
 
-    // A leader that shuts down releases the Lease at once.
+    // A leader that shuts down releases the Lease immediately.
     let start = Instant::now();
     let succeeds = async {
         first.until_it_leads().await;
         start.elapsed()
     };
     let (ended, succeeded) = tokio::join!(second.stopped(), succeeds);
-    assert!(ended < Duration::from_secs(10), "it ended after {ended:?}");
+    assert!(
+        ended < Duration::from_secs(10),
+        "the leader exited after {ended:?}"
+    );
     assert!(
         succeeded < Duration::from_secs(6),
-        "it took over after {succeeded:?}"
+        "the takeover happened after {succeeded:?}"
     );
     works(&world, "six").await;
+
     let leases: Api<Lease> = Api::namespaced(world.client.clone(), NAMESPACE);
     let spec = leases.get("pawl-operator").await.unwrap().spec.unwrap();
     assert!(

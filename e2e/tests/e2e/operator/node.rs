@@ -1,4 +1,4 @@
-//! Simulates a node: it runs sidecars for pods and updates their policies.
+//! Simulates a node, which runs a sidecar process for each pod and updates its mounted policies.
 
 use std::{collections::BTreeMap, fs, net::SocketAddr, path::Path, time::Duration};
 
@@ -19,7 +19,7 @@ use tokio::{
 
 use super::world::{PATIENCE, World};
 
-/// The pods of one namespace, with their sidecars.
+/// A simulated node that runs the pods of one namespace.
 pub(super) struct Node {
     client: Client,
     namespace: String,
@@ -27,7 +27,7 @@ pub(super) struct Node {
     kubelets: JoinSet<()>,
 }
 
-/// A pod and its sidecar's process.
+/// A pod and the process of its sidecar.
 pub(super) struct Running {
     pub(super) name: String,
     pub(super) sidecar: Sidecar,
@@ -44,28 +44,37 @@ impl Node {
         }
     }
 
-    /// Creates a pod that is bound to these policies. The webhook injects its sidecar, which is started as a process.
+    /// Creates a pod that is bound to the comma-separated `policies`, and starts a sidecar process
+    /// and a simulated kubelet for it. Asserts that the webhook injected the sidecar container.
     pub(super) async fn run(&mut self, name: &str, policies: &str) {
-        let folder = TempDir::with_prefix("pawl-node-").expect("the folder can be created");
+        let folder = TempDir::with_prefix("pawl-node-").expect("the directory can be created");
         let mount = folder.path().join("policies");
-        fs::create_dir(&mount).expect("the folder can be created");
+        fs::create_dir(&mount).expect("the directory can be created");
         let sidecar = Sidecar::start_with(&[], name, &mount).await;
+
         let pod = self.create(name, policies, Some(sidecar.admin)).await;
         assert_eq!(
             pod.spec
                 .and_then(|spec| spec.init_containers)
                 .map(|containers| containers[0].name.clone()),
             Some("pawl-sidecar".to_owned()),
-            "the webhook injects it"
+            "the webhook injects the sidecar"
         );
-        let (client, namespace) = (self.client.clone(), self.namespace.clone());
-        let (name, policies) = (name.to_owned(), policies.to_owned());
-        let kubelet = kubelet(client, namespace, name.clone(), policies, folder);
-        self.kubelets.spawn(kubelet);
-        self.pods.push(Running { name, sidecar });
+
+        self.kubelets.spawn(kubelet(
+            self.client.clone(),
+            self.namespace.clone(),
+            name.to_owned(),
+            policies.to_owned(),
+            folder,
+        ));
+        self.pods.push(Running {
+            name: name.to_owned(),
+            sidecar,
+        });
     }
 
-    /// Creates the pod object with a running status and this address.
+    /// Creates only the pod object, and marks it as running with its admin server at `admin`.
     pub(super) async fn create(
         &self,
         name: &str,
@@ -83,8 +92,11 @@ impl Node {
             "spec": {"containers": [{"name": "app", "image": "app:1"}]},
         });
         let pod = serde_json::from_value(pod).expect("a valid pod");
-        let made = api.create(&PostParams::default(), &pod).await;
-        let made = made.unwrap_or_else(|error| panic!("the pod {name} is refused: {error}"));
+        let made = api
+            .create(&PostParams::default(), &pod)
+            .await
+            .unwrap_or_else(|error| panic!("the pod {name} was rejected: {error}"));
+
         let address = admin.map_or_else(|| "127.0.0.1".to_owned(), |admin| admin.ip().to_string());
         let status = json!({"status": {
             "phase": "Running", "podIP": address, "podIPs": [{"ip": address}],
@@ -92,30 +104,35 @@ impl Node {
         api.patch_status(name, &PatchParams::default(), &Patch::Merge(status))
             .await
             .expect("a status can be written");
+
         made
     }
 }
 
 impl Running {
-    /// The generation of a policy that the sidecar serves.
+    /// Returns the generation of the policy that the sidecar serves. Returns `None` if the sidecar
+    /// does not have the policy or cannot be reached.
     pub(super) async fn serves(&self, policy: &str) -> Option<i64> {
         let mut admin = Connection::open(self.sidecar.admin).await.ok()?;
         let (_, body) = admin
             .send(Method::GET, "/status", Bytes::new())
             .await
             .ok()?;
+
         let status: Value = serde_json::from_slice(&body).ok()?;
         let policies = status["policies"].as_array()?;
         let found = policies.iter().find(|row| row["name"] == policy)?;
         found["observedGeneration"].as_i64()
     }
 
+    /// Waits until the sidecar serves this generation of the policy, or, for `None`, until it no
+    /// longer serves the policy.
     pub(super) async fn until_it_serves(&self, policy: &str, generation: Option<i64>) {
         let start = Instant::now();
         while self.serves(policy).await != generation {
             assert!(
                 start.elapsed() < PATIENCE,
-                "{}: never {generation:?}: {}",
+                "{}: never served generation {generation:?}: {}",
                 self.name,
                 self.sidecar.log()
             );
@@ -124,7 +141,10 @@ impl Running {
     }
 }
 
-/// Updates the mount only when the pod changes, because a kubelet would otherwise take up to a minute.
+/// Simulates the kubelet by copying a pod's policy ConfigMaps into its mount.
+///
+/// The mount is updated only when the pod's `pawl.dev/policy-sum` annotation changes. Without a
+/// change to the pod, a real kubelet takes up to a minute.
 async fn kubelet(
     client: Client,
     namespace: String,
@@ -134,6 +154,7 @@ async fn kubelet(
 ) {
     let pods: Api<Pod> = Api::namespaced(client.clone(), &namespace);
     let maps: Api<ConfigMap> = Api::namespaced(client, &namespace);
+
     let mut seen = None;
     for version in 0.. {
         let Ok(pod) = pods.get(&name).await else {
@@ -141,6 +162,7 @@ async fn kubelet(
         };
         let annotations = pod.metadata.annotations.unwrap_or_default();
         let sum = annotations.get("pawl.dev/policy-sum").cloned();
+
         if version == 0 || seen != sum {
             let mut files = BTreeMap::new();
             for policy in policies.split(',') {
@@ -155,21 +177,27 @@ async fn kubelet(
             swap(folder.path(), version, &files);
             seen = sum;
         }
+
         sleep(Duration::from_millis(100)).await;
     }
 }
 
-/// Writes a new directory of files and replaces a symbolic link, as the kubelet does.
+/// Replaces the mounted files atomically, as the kubelet does: writes them to a new directory, and
+/// points the `..data` symlink at it.
 fn swap(folder: &Path, version: u32, files: &BTreeMap<String, String>) {
     let mount = folder.join("policies");
     let data = format!("..{version}");
-    fs::create_dir(mount.join(&data)).expect("the folder can be created");
+    fs::create_dir(mount.join(&data)).expect("the directory can be created");
     for (file, text) in files {
-        fs::write(mount.join(&data).join(file), text).expect("the folder can be written");
+        fs::write(mount.join(&data).join(file), text).expect("the directory is writable");
     }
+
     std::os::unix::fs::symlink(&data, mount.join("..next")).expect("the link can be created");
     fs::rename(mount.join("..next"), mount.join("..data")).expect("a link can be swapped");
-    let there = fs::read_dir(&mount).expect("the folder can be read");
+
+    // Each visible file is a symlink into `..data`. Remove the stale links and add the missing
+    // ones.
+    let there = fs::read_dir(&mount).expect("the directory is readable");
     let shown = there
         .flatten()
         .map(|entry| entry.file_name().to_string_lossy().into_owned());

@@ -1,4 +1,5 @@
-//! Tests that policies reach the sidecars, and that the sidecars' reports reach the status.
+//! Tests that policies reach the sidecars, and that the sidecars' reports reach the policy's
+//! status.
 
 use std::time::Duration;
 
@@ -15,8 +16,11 @@ use super::{
     world::{PATIENCE, World, condition},
 };
 
-/// The guarantee for a change of a policy is 5 s, but tests run concurrently on a busy machine. Without the change of
-/// the pods' annotation, it would never arrive here.
+/// How long a policy change may take to propagate.
+///
+/// The guarantee is 5 s, but tests run concurrently on a busy machine. The bound is still
+/// meaningful: unless the operator annotates the pods, the simulated kubelet never delivers the
+/// change.
 const AT_ONCE: Duration = Duration::from_secs(20);
 
 #[tokio::test]
@@ -25,6 +29,7 @@ async fn a_policy_follows_its_whole_life() {
     let _operator = world.running().await;
     let mut node = Node::new(&world, "shop").await;
 
+    // A new policy is accepted, although no pod uses it yet.
     let spec = json!({"backend": {"memory": {}}, "lease": {"ttl": "10s"}});
     world.policy("shop", "payments", &spec).await;
     let (status, _) = world
@@ -37,6 +42,7 @@ async fn a_policy_follows_its_whole_life() {
     assert_eq!(condition(&status, "Ready"), "Unknown/Unknown");
     assert_eq!(status["backend"], "memory");
 
+    // Two pods start to use it.
     node.run("app-1", "payments").await;
     world.policy("shop", "orders", &spec).await;
     node.run("app-2", "payments,orders").await;
@@ -66,7 +72,7 @@ async fn a_policy_follows_its_whole_life() {
         .await;
     assert!(
         start.elapsed() < AT_ONCE,
-        "served after {served:?}, told after {:?}",
+        "served after {served:?}, reported after {:?}",
         start.elapsed()
     );
 
@@ -79,7 +85,7 @@ async fn a_policy_follows_its_whole_life() {
 
     a_pod_without_a_sidecar_is_reported(&world).await;
 
-    // A sidecar ends.
+    // A sidecar dies, and then its pod is deleted.
     let pods = world.pods("shop");
     let now = DeleteParams::default().grace_period(0);
     node.pods[1].sidecar.kill();
@@ -99,6 +105,7 @@ async fn a_policy_follows_its_whole_life() {
     removal_reaches_the_sidecar(&world, &node).await;
 }
 
+/// A pod that is labelled only after its creation has bypassed the webhook, so it has no sidecar.
 async fn a_pod_without_a_sidecar_is_reported(world: &World) {
     let pods = world.pods("shop");
     let bare = json!({
@@ -108,10 +115,12 @@ async fn a_pod_without_a_sidecar_is_reported(world: &World) {
     });
     let bare = serde_json::from_value(bare).unwrap();
     pods.create(&PostParams::default(), &bare).await.unwrap();
+
     let labelled = json!({"metadata": {"labels": {"pawl.dev/inject": "true"}}});
     pods.patch("bare", &PatchParams::default(), &Patch::Merge(labelled))
         .await
         .unwrap();
+
     let (status, _) = world
         .until_policy("shop", "payments", "missing a sidecar", |status| {
             condition(status, "Propagated") == "False/SidecarMissing"
@@ -121,11 +130,12 @@ async fn a_pod_without_a_sidecar_is_reported(world: &World) {
         status.to_string().contains("without a sidecar: bare"),
         "{status}"
     );
+
     let now = DeleteParams::default().grace_period(0);
     pods.delete("bare", &now).await.unwrap();
 }
 
-/// Each transition causes exactly one event.
+/// Each status transition causes exactly one event.
 async fn it_was_told(world: &World) {
     let events: Api<Event> = Api::namespaced(world.client.clone(), "shop");
     let events = events.list(&ListParams::default()).await.unwrap().items;
@@ -137,14 +147,15 @@ async fn it_was_told(world: &World) {
         });
         of.count()
     };
+
     assert_eq!(told("Valid"), 1);
     assert_eq!(told("Connected"), 1);
     assert_eq!(told("SidecarMissing"), 1);
-    assert_eq!(told("Pending"), 0, "that is no news");
+    assert_eq!(told("Pending"), 0, "`Pending` causes no event");
 }
 
-/// The ConfigMap of a deleted policy is deleted too (the test is the garbage collector), and the sidecar is updated at
-/// once.
+/// When a policy and its ConfigMap are deleted, the sidecar stops serving the policy promptly. The
+/// test deletes the ConfigMap itself, in place of the garbage collector.
 async fn removal_reaches_the_sidecar(world: &World, node: &Node) {
     let maps: Api<ConfigMap> = Api::namespaced(world.client.clone(), "shop");
     let policy = world.policies("shop").get("payments").await.unwrap();
@@ -161,13 +172,14 @@ async fn removal_reaches_the_sidecar(world: &World, node: &Node) {
         .unwrap();
     maps.delete("pawl-policy-payments", &now).await.unwrap();
     node.pods[0].until_it_serves("payments", None).await;
+
     sleep(Duration::from_millis(500)).await;
     assert!(
         maps.get_opt("pawl-policy-payments")
             .await
             .unwrap()
             .is_none(),
-        "it came back"
+        "the ConfigMap was recreated"
     );
 }
 
@@ -176,6 +188,7 @@ async fn objects_of_others_are_not_changed_but_reported() {
     let world = World::new().await;
     let _operator = world.running().await;
     world.server.namespace("shop").await;
+
     let maps: Api<ConfigMap> = Api::namespaced(world.client.clone(), "shop");
     let foreign = json!({
         "apiVersion": "v1", "kind": "ConfigMap",
@@ -183,9 +196,11 @@ async fn objects_of_others_are_not_changed_but_reported() {
     });
     let foreign = serde_json::from_value(foreign).unwrap();
     maps.create(&PostParams::default(), &foreign).await.unwrap();
+
     let spec = json!({"backend": {"memory": {}}});
     world.policy("shop", "payments", &spec).await;
     world.policy("shop", "orders", &spec).await;
+
     let (status, _) = world
         .until_policy("shop", "payments", "in conflict", |status| {
             condition(status, "Accepted") == "False/Conflict"
@@ -203,7 +218,7 @@ async fn objects_of_others_are_not_changed_but_reported() {
     let there = maps.get("pawl-policy-payments").await.unwrap();
     assert_eq!(there.data.unwrap()["mine"], "yes");
 
-    // Removes the conflicting object, and changes the policy so that the operator reconciles it.
+    // Remove the conflicting ConfigMap, and edit the policy to trigger a reconciliation.
     maps.delete("pawl-policy-payments", &DeleteParams::default())
         .await
         .unwrap();
@@ -215,12 +230,13 @@ async fn objects_of_others_are_not_changed_but_reported() {
         })
         .await;
 
-    // The operator reverts a manual change of its own object.
+    // The operator reverts a manual edit of its own ConfigMap.
     let edit = json!({"data": {"orders.yaml": "nonsense"}});
     let ours = "pawl-policy-orders";
     maps.patch(ours, &PatchParams::default(), &Patch::Merge(edit))
         .await
         .unwrap();
+
     let start = Instant::now();
     loop {
         let data = maps.get(ours).await.unwrap().data.unwrap_or_default();

@@ -1,4 +1,4 @@
-//! Tests one operator with many policies and pods, and prints the resources that it needs.
+//! Tests one operator with many policies and pods, and prints its resource usage.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -18,13 +18,17 @@ use crate::operator::{
 
 const POLICIES: usize = 500;
 const PODS: usize = 200;
-/// The number of pods that use the changed policy.
+/// How many pods use the policy that the test changes.
 const CHANGED: usize = 50;
-/// The guarantee is 5 s, but tests run concurrently on a busy machine, so the measured time is printed. If silent pods delayed others, it
-/// would take minutes.
+/// How long a policy change may take to propagate.
+///
+/// The guarantee is 5 s, but tests run concurrently on a busy machine, so this bound is generous
+/// and the measured time is printed. If unresponsive pods delayed the others, propagation would
+/// take minutes.
 const AT_ONCE: Duration = Duration::from_mins(1);
-/// The limit for a release build; a debug build needs more memory.
+/// The maximum resident memory of a release build. Debug builds need more and are not checked.
 const MEMORY: f64 = 30e6;
+/// How long the test watches an idle operator for writes.
 const QUIET: Duration = Duration::from_secs(30);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -33,6 +37,7 @@ async fn many_policies_and_pods() {
     let operator = world.running().await;
     operator.until_it_leads().await;
     let mut node = Node::new(&world, "shop").await;
+
     let start = Instant::now();
     let spec = json!({"backend": {"memory": {}}, "keys": {"allow": ["account/*", "order/*"]}});
     let names: Vec<_> = (0..POLICIES).map(|n| format!("policy-{n}")).collect();
@@ -41,6 +46,7 @@ async fn many_policies_and_pods() {
             world.policy("shop", name, &spec).await;
         })
         .await;
+
     let accepted = async || {
         let policies = world
             .policies("shop")
@@ -53,14 +59,20 @@ async fn many_policies_and_pods() {
         };
         policies.items.iter().filter(is_accepted).count()
     };
-    // How long it takes depends on the other tests, but it always goes on.
-    let (mut last, mut since) = (0, Instant::now());
+
+    // The total time depends on the load from other tests, so only require steady progress.
+    let mut last = 0;
+    let mut last_progress = Instant::now();
     while last < POLICIES {
         let now = accepted().await;
         if now > last {
-            (last, since) = (now, Instant::now());
+            last = now;
+            last_progress = Instant::now();
         }
-        assert!(since.elapsed() < PATIENCE, "{now} accepted, and no more");
+        assert!(
+            last_progress.elapsed() < PATIENCE,
+            "stuck at {now} accepted policies"
+        );
         sleep(Duration::from_millis(200)).await;
     }
     println!("{POLICIES} policies accepted after {:?}", start.elapsed());
@@ -71,7 +83,8 @@ async fn many_policies_and_pods() {
         node.run(&format!("app-{n}"), &format!("policy-{policy}"))
             .await;
     }
-    println!("{PODS} pods made after {:?}", start.elapsed());
+    println!("{PODS} pods created after {:?}", start.elapsed());
+
     let all = |bound: usize| {
         move |status: &serde_json::Value| {
             condition(status, "Ready") == "True/Ready" && status["pods"]["current"] == bound
@@ -97,6 +110,7 @@ async fn many_policies_and_pods() {
     stream::iter(&node.pods[..CHANGED])
         .for_each_concurrent(8, |pod| pod.until_it_serves("policy-0", Some(2)))
         .await;
+
     let served = start.elapsed();
     world
         .until_policy("shop", "policy-0", "propagated", |status| {
@@ -104,7 +118,7 @@ async fn many_policies_and_pods() {
         })
         .await;
     println!(
-        "a change served by {CHANGED} sidecars after {served:?}, told after {:?}",
+        "a change served by {CHANGED} sidecars after {served:?}, reported after {:?}",
         start.elapsed()
     );
     assert!(served < AT_ONCE, "{served:?}");
@@ -114,12 +128,13 @@ async fn many_policies_and_pods() {
     let before = writes(&world).await;
     sleep(QUIET).await;
     let after = writes(&world).await;
+
     let mut written = after.clone();
     written.retain(|name, count| {
         *count -= before.get(name).copied().unwrap_or_default();
         *count > 0
     });
-    println!("written in {QUIET:?} without a reason: {written:?}");
+    println!("writes while idle for {QUIET:?}: {written:?}");
     assert!(
         written.is_empty(),
         "{written:?}: {:#?}",
@@ -134,15 +149,17 @@ async fn many_policies_and_pods() {
     if !cfg!(debug_assertions) {
         assert!(resident <= MEMORY, "{resident} bytes");
     }
+
     let metrics = operator.metrics().await;
     println!(
-        "reconciles: {}, processor time {} s",
+        "reconciles: {}, CPU time {} s",
         metrics["pawl_operator_reconcile_seconds_count{result=\"ok\"}"],
         metrics["process_cpu_seconds_total"]
     );
 }
 
-/// Connection attempts to these pods get no answer, as behind a NetworkPolicy.
+/// Pods that never respond to the operator, as if they were behind a NetworkPolicy, must not delay
+/// a change for other pods.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn silent_pods_do_not_delay_others() {
     const SILENT: usize = 400;
@@ -150,9 +167,12 @@ async fn silent_pods_do_not_delay_others() {
     let operator = world.running().await;
     operator.until_it_leads().await;
     let mut node = Node::new(&world, "shop").await;
+
     let spec = json!({"backend": {"memory": {}}});
     world.policy("shop", "silent", &spec).await;
     world.policy("shop", "payments", &spec).await;
+
+    // Nothing accepts connections on this listener, so requests to it hang.
     let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap();
     let names: Vec<_> = (0..SILENT).map(|n| format!("silent-{n}")).collect();
@@ -161,7 +181,9 @@ async fn silent_pods_do_not_delay_others() {
             node.create(name, "silent", Some(address)).await;
         })
         .await;
+
     node.run("app", "payments").await;
+
     for generation in 2..5 {
         let start = Instant::now();
         let changed = json!({"spec": {"lease": {"ttl": format!("{generation}0s")}}});
@@ -177,15 +199,16 @@ async fn silent_pods_do_not_delay_others() {
                     && condition(status, "Ready") == "True/Ready"
             })
             .await;
+
         println!(
-            "beside {SILENT} silent pods a change was told after {:?}",
+            "with {SILENT} unresponsive pods, a change was reported after {:?}",
             start.elapsed()
         );
         assert!(start.elapsed() < AT_ONCE, "{:?}", start.elapsed());
     }
 }
 
-/// The newest events of the policies, with their times.
+/// Returns the 20 most recent events with their timestamps, for failure messages.
 async fn last_events(world: &World) -> Vec<String> {
     let events: Api<Event> = Api::namespaced(world.client.clone(), "shop");
     let events = events.list(&ListParams::default()).await.unwrap();
@@ -193,21 +216,28 @@ async fn last_events(world: &World) -> Vec<String> {
         .items
         .into_iter()
         .map(|event| {
-            let name = event.regarding.and_then(|policy| policy.name);
-            let time = event.event_time.map(|time| time.0.to_string());
-            let (name, time) = (name.unwrap_or_default(), time.unwrap_or_default());
+            let name = event
+                .regarding
+                .and_then(|policy| policy.name)
+                .unwrap_or_default();
+            let time = event
+                .event_time
+                .map(|time| time.0.to_string())
+                .unwrap_or_default();
             format!("{time} {name}: {}", event.note.unwrap_or_default())
         })
         .collect();
+
     lines.sort_unstable();
     lines.split_off(lines.len().saturating_sub(20))
 }
 
-/// The number of writes to the API server by verb and resource, except those to Leases, of the tests and of the API
-/// server itself.
+/// Returns the API server's count of write requests for each resource that the operator writes.
+/// Leases are left out, because the leader keeps renewing its own.
 async fn writes(world: &World) -> BTreeMap<String, u64> {
     let request = http::Request::get("/metrics").body(Vec::new()).unwrap();
     let text = world.client.request_text(request).await.unwrap();
+
     let mut counts = BTreeMap::new();
     for line in text
         .lines()
@@ -217,6 +247,7 @@ async fn writes(world: &World) -> BTreeMap<String, u64> {
         let is_write = writes
             .iter()
             .any(|verb| line.contains(&format!("verb=\"{verb}\"")));
+
         let ours = [
             "lockpolicies",
             "configmaps",
@@ -230,6 +261,7 @@ async fn writes(world: &World) -> BTreeMap<String, u64> {
         else {
             continue;
         };
+
         if is_write && let Some((_, count)) = line.rsplit_once(' ') {
             let count = count.parse::<f64>().unwrap_or_default();
             #[expect(
@@ -241,5 +273,6 @@ async fn writes(world: &World) -> BTreeMap<String, u64> {
             *counts.entry((*resource).to_owned()).or_default() += count;
         }
     }
+
     counts
 }

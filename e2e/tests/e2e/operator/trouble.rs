@@ -13,7 +13,8 @@ use tokio::time::sleep;
 
 use super::world::{World, condition};
 
-/// The definition is replaced by one without validation, as that of another version may be.
+/// The test replaces the custom resource definition with one that validates nothing, so that it can
+/// store invalid policies. The definition of another Pawl version might let them through too.
 #[tokio::test]
 async fn one_bad_object_never_stops_the_others() {
     let world = World::new().await;
@@ -31,6 +32,7 @@ async fn one_bad_object_never_stops_the_others() {
         },
     });
     world.server.apply(&definition.to_string()).await;
+
     let kind = GroupVersionKind::gvk("pawl.dev", "v1alpha1", "LockPolicy");
     let raw: Api<DynamicObject> =
         Api::namespaced_with(world.client.clone(), "shop", &ApiResource::from_gvk(&kind));
@@ -46,6 +48,7 @@ async fn one_bad_object_never_stops_the_others() {
             .await
             .unwrap();
     };
+
     let accepted = async |name: &str, expected: &str| {
         for _ in 0..3000 {
             let object = raw.get(name).await.unwrap();
@@ -54,8 +57,9 @@ async fn one_bad_object_never_stops_the_others() {
             }
             sleep(Duration::from_millis(20)).await;
         }
-        panic!("{name} is never {expected}");
+        panic!("{name} never became {expected}");
     };
+
     put("empty", json!({})).await;
     put("list", json!({"spec": [1, 2, 3]})).await;
     put("text", json!({"spec": "nonsense", "status": "nonsense"})).await;
@@ -65,6 +69,7 @@ async fn one_bad_object_never_stops_the_others() {
     )
     .await;
     put("good", json!({"spec": {"backend": {"memory": {}}}})).await;
+
     let _operator = world.running().await;
     accepted("good", "True/Valid").await;
     let status = accepted("newer", "False/Invalid").await;
@@ -72,19 +77,23 @@ async fn one_bad_object_never_stops_the_others() {
     for name in ["empty", "list", "text"] {
         accepted(name, "False/Invalid").await;
     }
+
     put("later", json!({"spec": {"backend": {"memory": {}}}})).await;
     accepted("later", "True/Valid").await;
 }
 
-/// After errors of every kind the operator works again, and processes the changes that happened meanwhile.
+/// The operator recovers from each kind of API error and from a restart of the API server, and then
+/// processes the changes that it missed.
 #[tokio::test]
 async fn the_operator_outlives_an_api_server_in_trouble() {
     let world = World::new().await;
     world.server.namespace("shop").await;
+
     let front = Front::start(&world.server).await;
     let operator = world.operator_at("pawl-operator-a", &front.url());
     operator.ready().await;
     operator.until_it_leads().await;
+
     let spec = json!({"backend": {"memory": {}}});
     for (n, status) in [500, 429, 410, 503].into_iter().enumerate() {
         front.set(Some(Trouble {
@@ -96,6 +105,7 @@ async fn the_operator_outlives_an_api_server_in_trouble() {
         world.policy("shop", &name, &spec).await;
         sleep(Duration::from_secs(2)).await;
         assert!(!operator.process.has_ended(), "{}", operator.process.log());
+
         front.set(None);
         world
             .until_policy("shop", &name, "accepted", |status| {
@@ -103,7 +113,8 @@ async fn the_operator_outlives_an_api_server_in_trouble() {
             })
             .await;
     }
-    // The API server is restarted, which closes the watches.
+
+    // Restart the API server, which closes all watches.
     world.server.kill();
     sleep(Duration::from_secs(1)).await;
     world.server.start_again();

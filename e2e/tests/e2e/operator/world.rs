@@ -1,4 +1,5 @@
-//! An API server with the chart installed, and operators that use it.
+//! The harness of the operator tests: an API server with the chart installed, and operator
+//! processes that connect to it.
 
 use std::{collections::BTreeMap, ffi::OsString, time::Duration};
 
@@ -27,14 +28,15 @@ use tempfile::TempDir;
 use tokio::time::{Instant, sleep};
 
 pub(super) const NAMESPACE: &str = "pawl-system";
-/// Timeout for operations that the test does not measure, on a busy machine.
+/// The timeout for operations that a test does not measure. It is generous, for busy machines.
 pub(super) const PATIENCE: Duration = Duration::from_secs(60);
 
 /// An API server with the chart `pawl` installed.
 pub(super) struct World {
     pub(super) server: KubernetesServer,
     pub(super) client: Client,
-    operator: Account,
+    /// The service account that the chart creates for the operator.
+    operator_account: Account,
 }
 
 impl World {
@@ -45,6 +47,7 @@ impl World {
     pub(super) async fn with(options: KubernetesOptions) -> Self {
         let server = KubernetesServer::start_with(options);
         server.namespace(NAMESPACE).await;
+
         let kubeconfig = server.kubeconfig(server.admin()).display().to_string();
         let chart = folder("pawl").display().to_string();
         let arguments = [
@@ -60,29 +63,34 @@ impl World {
         if let Err(error) = Helm::new().run(arguments) {
             panic!("helm install: {error}");
         }
-        let operator = server.token(NAMESPACE, "pawl-operator").await;
+
+        let operator_account = server.token(NAMESPACE, "pawl-operator").await;
         let client = server.client();
         Self {
             server,
             client,
-            operator,
+            operator_account,
         }
     }
 
-    /// Starts an operator with this name and the chart's account.
+    /// Starts an operator with this pod name, using the chart's service account.
     pub(super) fn operator(&self, name: &str) -> Operator {
-        operator(name, &self.server.kubeconfig(&self.operator))
+        operator(name, &self.server.kubeconfig(&self.operator_account))
     }
 
-    /// The same with a different address of the API server.
+    /// Like [`Self::start_operator`], but the operator connects to the API server at `url`, such as
+    /// that of a proxy.
     pub(super) fn operator_at(&self, name: &str, url: &str) -> Operator {
-        operator(name, &self.server.kubeconfig_at(&self.operator, url))
+        operator(
+            name,
+            &self.server.kubeconfig_at(&self.operator_account, url),
+        )
     }
 
-    /// Directs the webhook's calls to an operator, through a Service with an external name.
+    /// Routes webhook calls to a port on localhost, through a Service of type `ExternalName`.
     pub(super) async fn route_to(&self, port: u16) {
         let services: Api<Service> = Api::namespaced(self.client.clone(), NAMESPACE);
-        // The type of an existing Service cannot be changed in every version, so it is recreated.
+        // Recreate the Service, because not every Kubernetes version allows changing its type.
         let _ = services
             .delete("pawl-webhook", &DeleteParams::default())
             .await;
@@ -96,12 +104,14 @@ impl World {
             .create(&PostParams::default(), &service)
             .await
             .expect("the Service can be created");
+
         let hooks: Api<MutatingWebhookConfiguration> = Api::all(self.client.clone());
         let patch = json!({"webhooks": [{
             "name": "inject.pawl.dev", "clientConfig": {"service": {
                 "name": "pawl-webhook", "namespace": NAMESPACE, "port": port, "path": "/inject",
             }},
         }]});
+
         hooks
             .patch(
                 "00-pawl-inject",
@@ -112,7 +122,7 @@ impl World {
             .expect("the configuration can be changed");
     }
 
-    /// Starts an operator, waits until it is ready, and directs the webhook's calls to it.
+    /// Starts an operator, routes webhook calls to it, and waits until it is ready.
     pub(super) async fn running(&self) -> Operator {
         let operator = self.operator("pawl-operator-a");
         self.route_to(operator.webhook).await;
@@ -128,7 +138,7 @@ impl World {
         Api::namespaced(self.client.clone(), namespace)
     }
 
-    /// Applies a policy with this spec.
+    /// Creates or updates a policy with this spec.
     pub(super) async fn policy(&self, namespace: &str, name: &str, spec: &Value) -> LockPolicy {
         let policy = json!({
             "apiVersion": "pawl.dev/v1alpha1", "kind": "LockPolicy",
@@ -141,10 +151,11 @@ impl World {
                 &Patch::Apply(policy),
             )
             .await
-            .expect("the policy is taken")
+            .expect("the API server accepts the policy")
     }
 
-    /// Waits until a policy's status meets a condition, and returns how long that took.
+    /// Waits until a policy's status satisfies the predicate. Returns the status and the time
+    /// waited. `description` names the expected state in the panic message.
     pub(super) async fn until_policy(
         &self,
         namespace: &str,
@@ -158,7 +169,7 @@ impl World {
                 .policies(namespace)
                 .get(name)
                 .await
-                .expect("the policy is there");
+                .expect("the policy exists");
             let status = serde_json::to_value(&policy.status).expect("valid JSON");
             if is_so(&status) {
                 return (status, start.elapsed());
@@ -170,8 +181,10 @@ impl World {
 }
 
 fn operator(name: &str, kubeconfig: &std::path::Path) -> Operator {
-    let folder = TempDir::with_prefix("pawl-operator-").expect("the folder can be created");
-    let (admin, webhook) = (free_port(), free_port());
+    let folder = TempDir::with_prefix("pawl-operator-").expect("the directory can be created");
+    let admin = free_port();
+    let webhook = free_port();
+
     let process = Process::start(
         Program {
             name: "pawl-operator",
@@ -188,6 +201,7 @@ fn operator(name: &str, kubeconfig: &std::path::Path) -> Operator {
         None,
         &folder.path().join("log"),
     );
+
     Operator {
         process,
         admin,
@@ -196,9 +210,10 @@ fn operator(name: &str, kubeconfig: &std::path::Path) -> Operator {
     }
 }
 
-/// A condition of a status as `"True/Reason"`.
+/// Formats a condition of a status as `"<status>/<reason>"`, such as `"True/Valid"`.
 pub(super) fn condition(status: &Value, r#type: &str) -> String {
     let conditions = status["conditions"].as_array();
+
     let found = conditions
         .into_iter()
         .flatten()
@@ -207,7 +222,7 @@ pub(super) fn condition(status: &Value, r#type: &str) -> String {
     format!("{}/{}", text("status"), text("reason"))
 }
 
-/// A running operator. Dropping it kills it.
+/// A running operator process, which is killed on drop.
 pub(super) struct Operator {
     pub(super) process: Process,
     admin: u16,
@@ -216,7 +231,7 @@ pub(super) struct Operator {
 }
 
 impl Operator {
-    /// Waits until it is ready.
+    /// Waits until the readiness probe succeeds.
     pub(super) async fn ready(&self) {
         let start = Instant::now();
         loop {
@@ -224,29 +239,36 @@ impl Operator {
             if matches!(answer, Some((StatusCode::OK, _))) {
                 return;
             }
+
             let log = self.process.log();
-            assert!(!self.process.has_ended(), "it ended: {log}");
+            assert!(!self.process.has_ended(), "the operator exited: {log}");
             assert!(start.elapsed() < PATIENCE, "not ready: {answer:?} {log}");
             sleep(Duration::from_millis(20)).await;
         }
     }
 
-    /// The answer of its admin server.
+    /// Sends a `GET` to the admin server. Returns `None` if the request fails or takes more than 5
+    /// s.
     pub(super) async fn ask(&self, path: &str) -> Option<(StatusCode, Bytes)> {
         let address = ([127, 0, 0, 1], self.admin).into();
         let ask = async {
             let mut admin = Connection::open(address).await.ok()?;
             admin.send(Method::GET, path, Bytes::new()).await.ok()
         };
+
         tokio::time::timeout(Duration::from_secs(5), ask)
             .await
             .ok()?
     }
 
-    /// Its metrics, by name with labels.
+    /// Scrapes the metrics. Each key is a metric's name with its labels.
     pub(super) async fn metrics(&self) -> BTreeMap<String, f64> {
-        let (_, text) = self.ask("/metrics").await.expect("it answers");
-        let text = String::from_utf8(text.to_vec()).expect("valid text");
+        let (_, text) = self
+            .ask("/metrics")
+            .await
+            .expect("the admin server responds");
+
+        let text = String::from_utf8(text.to_vec()).expect("valid UTF-8");
         let lines = text.lines().filter(|line| !line.starts_with('#'));
         lines
             .filter_map(|line| line.rsplit_once(' '))
@@ -258,35 +280,36 @@ impl Operator {
         self.metrics().await.get("pawl_operator_leader") == Some(&1.0)
     }
 
-    /// Waits until it is the leader.
     pub(super) async fn until_it_leads(&self) {
         let start = Instant::now();
         while !self.leads().await {
             assert!(
                 start.elapsed() < PATIENCE,
-                "never leads: {}",
+                "the operator never became leader: {}",
                 self.process.log()
             );
             sleep(Duration::from_millis(50)).await;
         }
     }
 
-    /// Ends it, and returns how long the shutdown took.
+    /// Sends SIGTERM and waits for the process to exit. Returns how long the shutdown took.
     pub(super) async fn stopped(&self) -> Duration {
         let start = Instant::now();
         self.process.signal(Signal::TERM);
+
         while !self.process.has_ended() {
             assert!(
                 start.elapsed() < PATIENCE,
-                "it does not end: {}",
+                "the operator did not exit: {}",
                 self.process.log()
             );
             sleep(Duration::from_millis(10)).await;
         }
+
         start.elapsed()
     }
 
-    /// Its resident memory, in bytes.
+    /// Returns the resident memory of the process.
     pub(super) async fn resident(&self) -> f64 {
         self.metrics().await["process_resident_memory_bytes"]
     }

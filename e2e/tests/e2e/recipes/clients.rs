@@ -1,4 +1,4 @@
-//! The expected behaviour of each client file.
+//! Test scenarios for the client file of each language, which the recipes use to call the sidecar.
 
 use std::{ffi::OsString, io::Write, process::Stdio, time::Duration};
 
@@ -13,10 +13,12 @@ use super::{
     stories::{PATIENCE, Running, recipe},
 };
 
-/// A client has two thirds of this time to notice the first renewal, and Java starts slowly on a busy machine.
+/// A client has two thirds of the ttl to notice the first renewal. The ttl is long, because Java
+/// starts slowly on a busy machine.
 const TTL_MS: u64 = 4_000;
 
-/// The program of the cron job prints a line, and runs until it is ended because its sidecar was ended by `signal`.
+/// Runs a long job with the cron recipe, and stops the sidecar with `signal`. The recipe must
+/// terminate the job and report the lost lock through its exit code.
 pub(crate) async fn reports_a_loss(language: Language, signal: Signal) {
     let lease = json!({ "ttl": format!("{TTL_MS}ms") });
     let spec = json!({ "backend": { "memory": {} }, "lease": lease });
@@ -24,15 +26,17 @@ pub(crate) async fn reports_a_loss(language: Language, signal: Signal) {
     let job = ["nightly-report", "sh", "-c", "echo begun; exec sleep 600"];
     let mut program = Running::start(recipe(language, Recipe::CronSingleton, &sidecar, &job));
     assert_eq!(program.next_line(), "begun");
-    // The client must notice that the lease was renewed.
-    let mut connection = sidecar.connect().await.expect("the sidecar listens");
+
+    // Wait until the first ttl has passed. The job survives only if the client noticed that the
+    // lease was renewed.
+    let mut connection = sidecar.connect().await.expect("the sidecar is listening");
     loop {
         let path = Sidecar::lock("nightly-report");
         let (_, view) = connection
             .send(Method::GET, &path, "")
             .await
-            .expect("it answers");
-        let view: Value = serde_json::from_slice(&view).expect("it is JSON");
+            .expect("the sidecar responds");
+        let view: Value = serde_json::from_slice(&view).expect("valid JSON");
         assert_eq!(view["held"], true, "{view}");
         if view["heldForMs"].as_u64() > Some(TTL_MS + 100) {
             break;
@@ -40,22 +44,24 @@ pub(crate) async fn reports_a_loss(language: Language, signal: Signal) {
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
     assert_eq!(
-        program.child.try_wait().expect("it is a child"),
+        program.child.try_wait().expect("the child can be polled"),
         None,
-        "it holds the lock"
+        "the program is still running"
     );
 
     let id = i32::try_from(program.child.id()).expect("a process id");
-    let id = Pid::from_raw(id).expect("it is not zero");
-    // The program reads the last event only when the sidecar is gone.
-    kill_process(id, Signal::STOP).expect("it runs");
+    let id = Pid::from_raw(id).expect("the process id is not zero");
+    // Pause the program, so that it reads the last event only after the sidecar has exited.
+    kill_process(id, Signal::STOP).expect("the program is running");
     sidecar.signal(signal);
     while !sidecar.has_ended() {
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
-    kill_process(id, Signal::CONT).expect("it runs");
-    // After SIGKILL the lock is held until the time that the program received. After the event `lost` another owner can
-    // have it 100 ms later.
+    kill_process(id, Signal::CONT).expect("the program is running");
+
+    // After SIGKILL, the lock stays held until the last reported expiry. After SIGTERM, the sidecar
+    // sends `lost`, and another owner can get the lock 100 ms later, so the client must react
+    // quickly.
     let within = if signal == Signal::TERM {
         Duration::from_secs(1)
     } else {
@@ -63,28 +69,30 @@ pub(crate) async fn reports_a_loss(language: Language, signal: Signal) {
     };
     let ended = async {
         loop {
-            if let Some(status) = program.child.try_wait().expect("it is a child") {
+            if let Some(status) = program.child.try_wait().expect("the child can be polled") {
                 break status;
             }
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     };
     let status = tokio::time::timeout(within, ended).await;
-    let status = status.expect("the program ends the command when the lock is lost");
+    let status = status.expect("the program stops the job when the lock is lost");
     assert_eq!(status.code(), Some(75), "the program reports the loss");
 }
 
-/// The sidecar restarts between two rounds, so the client finds only closed connections in the second.
+/// Runs two rounds of a multi-threaded counter, over TCP and over a Unix socket. The sidecar
+/// restarts after the first round, so the client finds all its connections closed in the second.
 pub(crate) async fn serves_several_callers(language: Language) {
-    let folder = TempDir::new().expect("the folder can be created");
+    let folder = TempDir::new().expect("the directory can be created");
     let socket = folder.path().join("pawl.sock");
     let environment = [("PAWL_SOCKET", OsString::from(&socket))];
     let spec = json!({ "backend": { "memory": {} } });
     let mut sidecar = Sidecar::start_in(&environment, "sidecar", &spec).await;
+
     let start = |is_tcp: bool| {
         let mut command = recipe(language, Recipe::Counter, &sidecar, &[]);
         if !is_tcp {
-            // No server listens at this address, so the client must use the socket.
+            // Nothing listens at this URL, so the client must use the socket.
             command
                 .env("PAWL_SOCKET", &socket)
                 .env("PAWL_URL", "http://127.0.0.1:1");
@@ -93,14 +101,16 @@ pub(crate) async fn serves_several_callers(language: Language) {
         Running::start_with_input(command)
     };
     let mut programs = [start(true), start(false)];
+
     for count in ["200", "400"] {
         for program in &mut programs {
-            let input = program.child.stdin.as_mut().expect("it is piped");
-            input.write_all(b"\n").expect("the program runs");
+            let input = program.child.stdin.as_mut().expect("stdin is piped");
+            input.write_all(b"\n").expect("the program is running");
         }
         for program in &programs {
             assert_eq!(program.next_line(), count);
         }
+
         sidecar.start_again().await;
     }
 }

@@ -1,4 +1,5 @@
-//! Builds the recipes of each language once per test run, in a separate folder, and runs them.
+//! Builds the recipes of each language once per test run, outside the source tree, and provides the
+//! commands that run them.
 
 use std::{
     fs,
@@ -9,7 +10,7 @@ use std::{
 
 use serde_json::json;
 
-/// A language of the recipes.
+/// A language in which the recipes are written.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Language {
     Python,
@@ -18,14 +19,14 @@ pub(crate) enum Language {
     Java,
 }
 
-/// A recipe.
+/// A program in `docs/recipes` that exists in each language.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Recipe {
     CronSingleton,
     LeaderElection,
     MigrationLock,
     FencedWrite,
-    /// Not a recipe: a program of the tests that uses the client file from several threads.
+    /// A test program rather than a recipe. It uses the client file from several threads.
     Counter,
 }
 
@@ -52,7 +53,8 @@ impl Recipe {
 }
 
 impl Language {
-    /// The command that runs a recipe, without its arguments.
+    /// Returns the command that runs a recipe, without arguments. Builds the language's recipes on
+    /// first use.
     pub(crate) fn command(self, recipe: Recipe) -> Command {
         let name = recipe.kebab();
         match self {
@@ -78,7 +80,7 @@ impl Language {
                 command
                     .arg("-cp")
                     .arg(format!("{0}/classes:{0}/lib/*", java().display()));
-                // One core is sufficient for a client, and reduces the startup time.
+                // These flags shorten the JVM's startup. A client needs only one core.
                 command.args([
                     "-XX:TieredStopAtLevel=1",
                     "-XX:+UseSerialGC",
@@ -94,20 +96,21 @@ fn recipes() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/recipes")
 }
 
-/// The sources of [`Recipe::Counter`].
+/// Returns the directory with the sources of [`Recipe::Counter`].
 fn counter() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/e2e/recipes/counter")
 }
 
-/// A folder for the build output of a language. It is kept between runs.
+/// Returns the directory for a language's build output, which is kept between test runs.
 fn scratch(language: &str) -> PathBuf {
     let folder = Path::new(env!("CARGO_TARGET_TMPDIR"))
         .join("recipes")
         .join(language);
-    fs::create_dir_all(&folder).expect("the target folder can be written");
+    fs::create_dir_all(&folder).expect("the build directory is writable");
     folder
 }
 
+/// Runs a build step. If it fails, panics with `remedy` as a hint for the developer.
 fn run(command: &mut Command, remedy: &str) {
     let output = command
         .output()
@@ -116,12 +119,13 @@ fn run(command: &mut Command, remedy: &str) {
     assert!(output.status.success(), "{command:?}: {said}; {remedy}");
 }
 
-/// The interpreter of a virtual environment with the database driver.
+/// Creates a virtual environment with the database driver, and returns its interpreter.
 fn python() -> &'static Path {
     static PYTHON: OnceLock<PathBuf> = OnceLock::new();
     PYTHON.get_or_init(|| {
         let folder = scratch("python");
         let python = folder.join("bin/python");
+
         if !folder.join("ready").exists() {
             run(
                 Command::new("python3").args(["-m", "venv"]).arg(&folder),
@@ -132,50 +136,57 @@ fn python() -> &'static Path {
                 Command::new(&python).args(install),
                 "the package index must be reachable",
             );
-            fs::write(folder.join("ready"), "").expect("the target folder can be written");
+            fs::write(folder.join("ready"), "").expect("the build directory is writable");
         }
+
         python
     })
 }
 
-/// A copy of the sources beside their packages.
+/// Copies the JavaScript sources to the build directory and installs their dependencies there.
+/// Returns that directory.
 fn javascript() -> &'static Path {
     static FOLDER: OnceLock<PathBuf> = OnceLock::new();
     FOLDER.get_or_init(|| {
         let folder = scratch("javascript");
-        for entry in fs::read_dir(recipes().join("javascript")).expect("the recipes are there") {
-            let file = entry.expect("the folder can be read").path();
+
+        for entry in fs::read_dir(recipes().join("javascript")).expect("the recipes exist") {
+            let file = entry.expect("the directory is readable").path();
             if file.is_file() {
                 let name = file.file_name().expect("a file has a name");
-                fs::copy(&file, folder.join(name)).expect("the target folder can be written");
+                fs::copy(&file, folder.join(name)).expect("the build directory is writable");
             }
         }
         fs::copy(counter().join("counter.mjs"), folder.join("counter.mjs"))
-            .expect("the target folder can be written");
+            .expect("the build directory is writable");
+
         let install = ["ci", "--silent", "--no-audit", "--no-fund"];
         run(
             Command::new("npm").args(install).current_dir(&folder),
             "apt-get install npm",
         );
+
         folder
     })
 }
 
+/// Compiles the Go programs, and returns the directory with the binaries.
 fn go() -> &'static Path {
     static FOLDER: OnceLock<PathBuf> = OnceLock::new();
     FOLDER.get_or_init(|| {
         let folder = scratch("go");
-        // Adds a package to the module, as if its file were beside the recipes.
-        let (from, to) = (
-            counter().join("main.go"),
-            recipes().join("go/counter/main.go"),
-        );
+
+        // The overlay adds the counter to the recipes' Go module without writing to the source
+        // tree.
+        let from = counter().join("main.go");
+        let to = recipes().join("go/counter/main.go");
         let overlay = folder.join("overlay.json");
         fs::write(
             &overlay,
             json!({ "Replace": { to.display().to_string(): from } }).to_string(),
         )
-        .expect("the target folder can be written");
+        .expect("the build directory is writable");
+
         let overlay = format!("-overlay={}", overlay.display());
         let build = [
             "build",
@@ -191,14 +202,18 @@ fn go() -> &'static Path {
                 .current_dir(recipes().join("go")),
             "Go must be installed",
         );
+
         folder
     })
 }
 
+/// Downloads the Java dependencies and compiles the sources. Returns the directory that contains
+/// `lib` and `classes`.
 fn java() -> &'static Path {
     static FOLDER: OnceLock<PathBuf> = OnceLock::new();
     FOLDER.get_or_init(|| {
         let folder = scratch("java");
+
         let pom = recipes().join("java/pom.xml");
         let mut fetch = Command::new("mvn");
         fetch
@@ -212,13 +227,19 @@ fn java() -> &'static Path {
         if !folder.join("lib").exists() {
             run(&mut fetch, "apt-get install maven");
         }
-        let sources = fs::read_dir(recipes().join("java")).expect("the recipes are there");
-        let sources = sources.map(|entry| entry.expect("the folder can be read").path());
-        let sources = sources.filter(|file| file.extension().is_some_and(|end| end == "java"));
+
+        let sources = fs::read_dir(recipes().join("java"))
+            .expect("the recipes exist")
+            .map(|entry| entry.expect("the directory is readable").path())
+            .filter(|file| {
+                file.extension()
+                    .is_some_and(|extension| extension == "java")
+            });
         let mut compile = Command::new("javac");
         compile.arg("-d").arg(folder.join("classes")).args(sources);
         compile.arg(counter().join("Counter.java"));
         run(&mut compile, "apt-get install default-jdk-headless");
+
         folder
     })
 }

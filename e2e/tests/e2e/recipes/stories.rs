@@ -1,4 +1,4 @@
-//! The expected behaviour of each recipe, independent of its language.
+//! The test scenario of each recipe, which is the same for every language.
 
 use std::{
     fs,
@@ -27,6 +27,7 @@ async fn sidecar() -> Sidecar {
     Sidecar::start(&json!({ "backend": { "memory": {} } })).await
 }
 
+/// Returns the command that runs a recipe against this sidecar.
 pub(super) fn recipe(
     language: Language,
     recipe: Recipe,
@@ -37,19 +38,21 @@ pub(super) fn recipe(
     command
         .args(arguments)
         .env("PAWL_URL", sidecar.url())
-        // No proxy listens at this address, so a request for a lock fails if it uses the proxy.
+        // Nothing listens at this proxy address, so a client that sends its lock requests through
+        // the proxy fails.
         .envs(["http_proxy", "HTTP_PROXY", "all_proxy"].map(|name| (name, "http://127.0.0.1:1")))
         .stdin(Stdio::null());
     command
 }
 
-/// Runs a recipe to its end.
+/// Runs a recipe to completion.
 fn run(mut command: Command) -> Output {
     command
         .output()
         .unwrap_or_else(|error| panic!("{command:?}: {error}"))
 }
 
+/// Formats a process's exit status, stdout and stderr as one string.
 pub(super) fn said(output: &Output) -> String {
     let Output {
         status,
@@ -63,9 +66,10 @@ pub(super) fn said(output: &Output) -> String {
     )
 }
 
-/// A recipe that keeps running, with its child processes. Dropping it kills all of them.
+/// A recipe running in the background. Dropping it kills the recipe and its child processes.
 pub(super) struct Running {
     pub(super) child: Child,
+    /// The lines that the recipe writes to stdout.
     lines: Receiver<String>,
 }
 
@@ -75,15 +79,16 @@ impl Running {
         Self::start_with_input(command)
     }
 
-    /// The same with the input that the command has.
+    /// Like [`Self::start`], but keeps the stdin that `command` is configured with.
     pub(super) fn start_with_input(mut command: Command) -> Self {
-        // Its own process group, so that its children are killed too.
+        // Use a separate process group, so that the recipe's children can be killed with it.
         let mut child = command
             .process_group(0)
             .stdout(Stdio::piped())
             .spawn()
             .unwrap_or_else(|error| panic!("{command:?}: {error}"));
-        let output = child.stdout.take().expect("it is piped");
+
+        let output = child.stdout.take().expect("stdout is piped");
         let (tell, lines) = channel();
         thread::spawn(move || {
             for line in BufReader::new(output).lines().map_while(Result::ok) {
@@ -92,13 +97,14 @@ impl Running {
                 }
             }
         });
+
         Self { child, lines }
     }
 
     pub(super) fn next_line(&self) -> String {
         self.lines
             .recv_timeout(PATIENCE)
-            .expect("it says something within a minute")
+            .expect("the recipe prints a line within a minute")
     }
 
     fn is_silent_for(&self, time: Duration) -> bool {
@@ -115,19 +121,21 @@ impl Drop for Running {
     }
 }
 
-/// An executable script.
+/// Writes an executable shell script, and returns its path.
 fn script(folder: &Path, name: &str, text: &str) -> PathBuf {
     let file = folder.join(name);
-    fs::write(&file, format!("#!/bin/sh\n{text}\n")).expect("the folder can be written");
+    fs::write(&file, format!("#!/bin/sh\n{text}\n")).expect("the directory is writable");
     fs::set_permissions(&file, fs::Permissions::from_mode(0o755))
         .expect("the file belongs to this user");
     file
 }
 
+/// A run is skipped while another one is in progress, and succeeds after that one has finished.
 pub(crate) async fn cron_singleton(language: Language) {
     let sidecar = sidecar().await;
-    let folder = TempDir::new().expect("the folder can be created");
-    let (begun, go_on) = (folder.path().join("begun"), folder.path().join("go-on"));
+    let folder = TempDir::new().expect("the directory can be created");
+    let begun = folder.path().join("begun");
+    let go_on = folder.path().join("go-on");
     let job = format!(
         "touch {}; while [ ! -e {} ]; do sleep 0.05; done",
         begun.display(),
@@ -146,24 +154,26 @@ pub(crate) async fn cron_singleton(language: Language) {
         )
     };
 
-    let first = Running::start(start(&job));
+    let mut first = Running::start(start(&job));
     for _ in 0..1_200 {
         if begun.exists() {
             break;
         }
         thread::sleep(Duration::from_millis(50));
     }
-    assert!(begun.exists(), "the first run begins");
+    assert!(begun.exists(), "the first run starts");
+
     let second = run(start(&again));
     assert!(second.status.success(), "{}", said(&second));
     assert!(said(&second).contains("skipped"), "{}", said(&second));
     assert!(!said(&second).contains("ran"), "{}", said(&second));
-    fs::write(go_on, "").expect("the folder can be written");
-    let mut first = first;
+
+    fs::write(go_on, "").expect("the directory is writable");
     assert!(
-        first.child.wait().expect("it ends").success(),
-        "the first run lasts to its end"
+        first.child.wait().expect("the process exits").success(),
+        "the first run completes"
     );
+
     let third = run(start(&again));
     assert!(
         third.status.success() && said(&third).contains("ran"),
@@ -172,6 +182,7 @@ pub(crate) async fn cron_singleton(language: Language) {
     );
 }
 
+/// Only one candidate leads at a time, and the other takes over when the leader is killed.
 pub(crate) async fn leader_election(language: Language) {
     let sidecar = sidecar().await;
     let start = || {
@@ -182,25 +193,30 @@ pub(crate) async fn leader_election(language: Language) {
             &["scheduler"],
         ))
     };
+
     let first = start();
     assert_eq!(first.next_line(), "leading");
+
     let second = start();
     assert!(
         second.is_silent_for(Duration::from_millis(1_500)),
         "one leader at a time"
     );
+
     drop(first);
     assert_eq!(
         second.next_line(),
         "leading",
-        "the next leads when the first is dead"
+        "the second candidate takes over from the killed leader"
     );
 }
 
+/// Three replicas start at the same time, and the migration runs exactly once.
 pub(crate) async fn migration_lock(language: Language) {
     let sidecar = sidecar().await;
-    let folder = TempDir::new().expect("the folder can be created");
-    let (done, log) = (folder.path().join("done"), folder.path().join("log"));
+    let folder = TempDir::new().expect("the directory can be created");
+    let done = folder.path().join("done");
+    let log = folder.path().join("log");
     let is_current = script(
         folder.path(),
         "is-current",
@@ -212,27 +228,32 @@ pub(crate) async fn migration_lock(language: Language) {
         done.display()
     );
     let migrate = script(folder.path(), "migrate", &migrate);
-    let (is_current, migrate) = (
-        is_current.display().to_string(),
-        migrate.display().to_string(),
-    );
+    let is_current = is_current.display().to_string();
+    let migrate = migrate.display().to_string();
+
     let replicas: Vec<_> = (0..3)
         .map(|_| {
             let arguments = ["schema", is_current.as_str(), migrate.as_str()];
             let mut command = recipe(language, Recipe::MigrationLock, &sidecar, &arguments);
-            command.stdout(Stdio::null()).spawn().expect("it starts")
+            command
+                .stdout(Stdio::null())
+                .spawn()
+                .expect("the recipe starts")
         })
         .collect();
     for mut replica in replicas {
-        assert!(replica.wait().expect("it ends").success());
+        assert!(replica.wait().expect("the process exits").success());
     }
+
     assert_eq!(
-        fs::read_to_string(log).expect("it was migrated"),
+        fs::read_to_string(log).expect("the migration ran"),
         "migrated\n",
-        "once"
+        "the migration runs exactly once"
     );
 }
 
+/// The database rejects the write of a holder whose lease has expired and whose key was granted
+/// again.
 pub(crate) async fn fenced_write(language: Language) {
     let sidecar = sidecar().await;
     let database = PostgresServer::start(PostgresOptions::default());
@@ -240,6 +261,7 @@ pub(crate) async fn fenced_write(language: Language) {
         "CREATE TABLE account (id bigint PRIMARY KEY, balance bigint NOT NULL, fence bigint NOT NULL DEFAULT 0);
          INSERT INTO account VALUES (42, 1000);",
     );
+
     let start = |think: &str| {
         let mut command = recipe(language, Recipe::FencedWrite, &sidecar, &["42", "-100"]);
         let url = format!("postgres://postgres@127.0.0.1:{}/postgres", database.port());
@@ -253,6 +275,7 @@ pub(crate) async fn fenced_write(language: Language) {
             .env("THINK_SECONDS", think);
         command
     };
+
     let quick = run(start("0"));
     assert!(
         quick.status.success() && said(&quick).contains("balance 900"),
@@ -260,34 +283,37 @@ pub(crate) async fn fenced_write(language: Language) {
         said(&quick)
     );
 
-    // The slow program reads 900 and sleeps beyond its ttl. Meanwhile another one acquires the lock and writes.
+    // The slow program reads 900 and then sleeps past its ttl. Meanwhile, another one acquires the
+    // lock and writes.
     let slow = thread::spawn({
         let command = start("12");
         move || run(command)
     });
-    let mut connection = sidecar.connect().await.expect("the sidecar listens");
+    let mut connection = sidecar.connect().await.expect("the sidecar is listening");
     for _ in 0..1_200 {
         let path = Sidecar::lock("account/42");
         let (_, view) = connection
             .send(hyper::Method::GET, &path, "")
             .await
-            .expect("it answers");
+            .expect("the sidecar responds");
         if String::from_utf8_lossy(&view).contains("\"held\":true") {
             break;
         }
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
+
     let second = run(start("0"));
     assert!(
         second.status.success() && said(&second).contains("balance 800"),
         "{}",
         said(&second)
     );
-    let slow = slow.join().expect("it ends");
+
+    let slow = slow.join().expect("the thread does not panic");
     assert_eq!(
         slow.status.code(),
         Some(3),
-        "the late write is refused: {}",
+        "the stale write is rejected: {}",
         said(&slow)
     );
     assert_eq!(database.sql("SELECT balance FROM account"), ["800"]);

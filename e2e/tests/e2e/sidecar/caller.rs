@@ -1,4 +1,7 @@
-//! A client that returns complete answers.
+//! A minimal HTTP client, and helpers that the sidecar tests share.
+//!
+//! Sending a request and reading its response are separate steps, so that a test can inject a fault
+//! in between.
 
 use std::{
     io::{Read, Write},
@@ -13,39 +16,43 @@ use pawl_e2e::{
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
-/// A timeout that is sufficient on a busy machine.
+/// The timeout for a response. It is generous, for busy machines.
 const LONG: Duration = Duration::from_secs(30);
 
-/// An answer.
+/// A complete HTTP response.
 #[derive(Clone, Debug)]
 pub(crate) struct Answer {
     pub(crate) status: u16,
+    /// The status line and the headers, in lowercase.
     pub(crate) head: String,
+    /// The body, or null if it is not JSON.
     pub(crate) body: Value,
 }
 
-/// A request that was sent and may not have been answered yet.
+/// A request that was sent, but whose response has not been read yet.
 pub(crate) struct Asked(TcpStream);
 
-/// Sends a request on a new connection.
+/// Sends a request on a new connection, without waiting for the response.
 pub(crate) fn ask(api: SocketAddr, method: &str, path: &str, body: &str) -> Asked {
     let mut socket = TcpStream::connect(api).unwrap();
     socket.set_read_timeout(Some(LONG)).unwrap();
+
     let length = body.len();
     let request = format!(
         "{method} {path} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\
          Content-Type: application/json\r\nContent-Length: {length}\r\n\r\n{body}"
     );
     socket.write_all(request.as_bytes()).unwrap();
+
     Asked(socket)
 }
 
 impl Asked {
     pub(crate) async fn answer(self) -> Answer {
-        self.answer_or_end().await.expect("an answer")
+        self.answer_or_end().await.expect("a response arrives")
     }
 
-    /// The answer; none if the connection breaks before it.
+    /// Reads the response. Returns `None` if the connection fails before the headers are complete.
     pub(crate) async fn answer_or_end(self) -> Option<Answer> {
         let text = self.text().await;
         let (head, body) = text.split_once("\r\n\r\n")?;
@@ -56,12 +63,12 @@ impl Asked {
         })
     }
 
-    /// The complete text of the answer.
+    /// Reads the raw response until the connection closes.
     async fn text(self) -> String {
         let Self(mut socket) = self;
         let read = move || {
             let mut text = String::new();
-            // The text before an error is still used.
+            // After an error, keep whatever was read before it.
             let _ = socket.read_to_string(&mut text);
             text
         };
@@ -69,7 +76,7 @@ impl Asked {
     }
 }
 
-/// The sum of a metric's series.
+/// Returns the sum of all series of a metric.
 pub(crate) async fn metric(sidecar: &Sidecar, name: &str) -> u64 {
     let text = ask(sidecar.admin, "GET", "/metrics", "").text().await;
     let lines = text.lines().filter(|line| line.starts_with(name));
@@ -77,19 +84,21 @@ pub(crate) async fn metric(sidecar: &Sidecar, name: &str) -> u64 {
     values.sum()
 }
 
+/// Sends a request to the sidecar's API and waits for the response.
 pub(crate) async fn call(sidecar: &Sidecar, method: &str, path: &str, body: &str) -> Answer {
     ask(sidecar.api, method, path, body).answer().await
 }
 
-/// The path of an acquired lease.
+/// Acquires a key. Returns the URL path of the lease, and its fencing token.
 pub(crate) async fn acquire(sidecar: &Sidecar, key: &str, body: &str) -> (String, u64) {
     let answer = call(sidecar, "POST", &Sidecar::lock(key), body).await;
     assert_eq!(answer.status, 200, "{answer:?}");
+
     let lease = format!("/v1/leases/{}", answer.body["leaseId"].as_str().unwrap());
     (lease, answer.body["fencingToken"].as_u64().unwrap())
 }
 
-/// Repeats a request until the answer has this status.
+/// Repeats a request until the response has this status.
 pub(crate) async fn until(
     sidecar: &Sidecar,
     (method, path, body): (&str, &str, &str),
@@ -101,6 +110,7 @@ pub(crate) async fn until(
         if answer.status == status {
             return answer;
         }
+
         assert!(start.elapsed() < LONG, "no {status}: {answer:?}");
         sleep(Duration::from_millis(20)).await;
     }
@@ -113,7 +123,7 @@ pub(crate) fn redis(directives: &[&str]) -> RedisServer {
     })
 }
 
-/// A policy with a Redis.
+/// Returns the spec of a policy that uses the Redis server at `url`.
 pub(crate) fn on(url: &str) -> Value {
     json!({
         "backend": { "redis": { "url": url } },

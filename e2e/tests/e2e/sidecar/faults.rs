@@ -1,4 +1,4 @@
-//! Faults of servers and sidecars, as the callers of one sidecar experience them.
+//! Tests what a sidecar's callers observe when the server or the sidecar itself fails.
 
 use std::time::Duration;
 
@@ -17,21 +17,24 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::caller::{acquire, ask, call, on, redis, until};
 
-/// The tolerated delay of an event, on a busy machine.
+/// How late an event may arrive on a busy machine.
 const LATE: Duration = Duration::from_millis(500);
 
+/// Acquires a key with an event stream.
 async fn hold(sidecar: &Sidecar, key: &str) -> Stream {
     let connection = sidecar.connect().await.unwrap();
     connection.stream(&Sidecar::lock(key), "").await.unwrap()
 }
 
+/// Returns the name and the data of the stream's next event.
 async fn event(stream: &mut Stream) -> (String, Value) {
     let next = timeout(Duration::from_secs(30), stream.next());
-    let (name, data) = next.await.expect("an event comes").unwrap().unwrap();
+    let (name, data) = next.await.expect("an event arrives").unwrap().unwrap();
     (name, serde_json::from_str(&data).unwrap())
 }
 
-/// Reads until `lost`, and returns how late it was relative to the last promised expiry.
+/// Reads events until `lost`. Returns that event's data, and how long after the last reported
+/// expiry it arrived.
 async fn lost(stream: &mut Stream) -> (Value, Duration) {
     let mut until = Instant::now();
     loop {
@@ -39,22 +42,24 @@ async fn lost(stream: &mut Stream) -> (Value, Duration) {
         if name == "lost" {
             return (data, until.elapsed());
         }
+
         let left = data["expiresInMs"].as_u64().unwrap();
         until = Instant::now() + Duration::from_millis(left);
     }
 }
 
-/// Starts or ends a fault.
+/// A callback that injects or removes a fault.
 type Step<'a> = &'a dyn Fn();
 
-/// R1 and N1: the backend hangs, or its answers are lost. The holder receives `lost` by its deadline, and the next
-/// holder has a larger token.
+/// The server hangs, or its responses are dropped. The holder receives `lost` by its deadline, and
+/// the next holder gets a larger token.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_holder_is_notified_of_the_loss_by_its_deadline() {
     let server = redis(&[]);
     let proxy = Proxy::start(server.port()).await;
     let url = format!("redis://127.0.0.1:{}", proxy.port());
     let sidecar = Sidecar::start(&on(&url)).await;
+
     let silences: [(&str, Step<'_>, Step<'_>); 2] = [
         ("hangs", &|| server.pause(), &|| server.resume()),
         ("swallowed", &|| proxy.set(Fault::SwallowAnswers), &|| {
@@ -66,23 +71,28 @@ async fn a_holder_is_notified_of_the_loss_by_its_deadline() {
         let mut stream = hold(&sidecar, key).await;
         let (name, grant) = event(&mut stream).await;
         assert_eq!(name, "granted");
+
         begin();
         let stalls = Stalls::from_now();
         let (told, late) = lost(&mut stream).await;
         assert_eq!(told["reason"], "expired", "{key}");
         assert!(
             late < LATE + stalls.sum(),
-            "{key}: {late:?} after the last time told"
+            "{key}: {late:?} after the last reported expiry"
         );
+
         let meanwhile = call(&sidecar, "POST", &Sidecar::lock("other"), "").await;
         assert_eq!(
             meanwhile.status, 503,
-            "unknown is not granted: {meanwhile:?}"
+            "no grant on an unknown outcome: {meanwhile:?}"
         );
+
         end();
         let next = until(&sidecar, ("POST", &Sidecar::lock(key), ""), 200).await;
-        let (old, new) = (&grant["fencingToken"], &next.body["fencingToken"]);
+        let old = &grant["fencingToken"];
+        let new = &next.body["fencingToken"];
         assert!(new.as_u64() > old.as_u64(), "{key}");
+
         let fence = format!("/v1/fences/{}/{key}", pawl_e2e::sidecar::POLICY);
         let present = |token: &Value| format!("{{\"fencingToken\":{token}}}");
         assert_eq!(
@@ -96,20 +106,20 @@ async fn a_holder_is_notified_of_the_loss_by_its_deadline() {
     }
 }
 
-/// The server loses a lock, and another sidecar takes it. The first owner learns this from its release, and the dead
-/// hold goes to nobody.
+/// The server loses a lock, and another sidecar acquires it. The first owner finds out from its
+/// confirmed release, and the lost hold is not passed on to the local waiter.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_confirmed_release_tells_that_the_lock_was_gone() {
     let server = redis(&[]);
-    let (one, two) = (
-        Sidecar::start(&on(&server.url())).await,
-        Sidecar::start(&on(&server.url())).await,
-    );
+    let one = Sidecar::start(&on(&server.url())).await;
+    let two = Sidecar::start(&on(&server.url())).await;
     let (lease, _) = acquire(&one, "job", "{\"ttl\":\"30s\"}").await;
     let next = ask(one.api, "POST", &Sidecar::lock("job"), "{\"wait\":\"20s\"}");
+
     let delete = "for _, key in ipairs(redis.call('KEYS', '*job*')) do redis.call('DEL', key) end";
     let _: () = server.run(&["EVAL", delete, "0"]);
     let (other, _) = acquire(&two, "job", "{\"ttl\":\"5s\"}").await;
+
     let release = format!("{lease}?confirm=true");
     for _ in 0..2 {
         let lost = call(&one, "DELETE", &release, "").await;
@@ -119,40 +129,45 @@ async fn a_confirmed_release_tells_that_the_lock_was_gone() {
             "{lost:?}"
         );
     }
+
     let shown = call(&two, "GET", &other, "").await;
-    assert_eq!(shown.status, 200, "it still has the lock: {shown:?}");
+    assert_eq!(
+        shown.status, 200,
+        "the second sidecar still has the lock: {shown:?}"
+    );
     assert_eq!(call(&two, "DELETE", &other, "").await.status, 204);
     let next = next.answer().await;
     assert_eq!(next.status, 200, "{next:?}");
 }
 
-/// R2: the caller of a hanging acquire disconnects. When the server resumes, the effect of the call is reverted at
-/// once.
+/// A caller disconnects while its acquire hangs. When the server resumes, the acquire is undone
+/// immediately, so the next caller does not have to wait for the ttl.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_acquire_that_hung_does_not_block_others_after_the_recovery() {
     let server = redis(&[]);
-    let (one, two) = (
-        Sidecar::start(&on(&server.url())).await,
-        Sidecar::start(&on(&server.url())).await,
-    );
+    let one = Sidecar::start(&on(&server.url())).await;
+    let two = Sidecar::start(&on(&server.url())).await;
     let body = "{\"ttl\":\"30s\",\"wait\":\"20s\"}";
+
     server.pause();
     let asked = ask(one.api, "POST", &Sidecar::lock("k"), body);
     sleep(Duration::from_secs(1)).await;
     drop(asked);
+
     server.resume();
-    let (healed, stalls) = (Instant::now(), Stalls::from_now());
+    let resumed_at = Instant::now();
+    let stalls = Stalls::from_now();
     let next = call(&two, "POST", &Sidecar::lock("k"), body).await;
     assert_eq!(next.status, 200, "{next:?}");
-    let took = healed.elapsed();
+    let took = resumed_at.elapsed();
     assert!(
         took < Duration::from_secs(1) + LATE + stalls.sum(),
-        "{took:?}, and not a ttl"
+        "the acquire took {took:?}"
     );
 }
 
-/// S1: the lease ids of a killed sidecar are unknown to its successor, and its key stays locked until the promised
-/// expiry.
+/// A restarted sidecar does not know the lease IDs from before it was killed. Their keys stay
+/// locked until the reported expiry.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_restarted_sidecar_adopts_nothing() {
     let server = redis(&[]);
@@ -160,6 +175,7 @@ async fn a_restarted_sidecar_adopts_nothing() {
     let mut sidecar = Sidecar::start(&spec).await;
     let asked = Instant::now();
     let (lease, token) = acquire(&sidecar, "k", "{\"ttl\":\"4s\"}").await;
+
     sidecar.start_again().await;
     for (method, path) in [
         ("GET", lease.clone()),
@@ -172,16 +188,18 @@ async fn a_restarted_sidecar_adopts_nothing() {
             (404, &"unknown_lease".into())
         );
     }
+
     let (_, next) = acquire(&sidecar, "k", "{\"wait\":\"20s\"}").await;
     assert!(next > token);
     let after = asked.elapsed();
     assert!(
         after >= Duration::from_millis(3_900),
-        "told until then: {after:?}"
+        "granted after {after:?}, before the reported expiry"
     );
 }
 
-/// S2: a sidecar that was paused for longer than the ttl first answers `lost`, both to requests and on streams.
+/// A sidecar was paused for longer than the ttl. Once it resumes, it reports its leases as lost
+/// right away, both in responses and on streams.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_first_answer_after_a_stop_is_lost() {
     let server = redis(&[]);
@@ -189,8 +207,9 @@ async fn the_first_answer_after_a_stop_is_lost() {
     let (lease, _) = acquire(&sidecar, "k", "").await;
     let mut stream = hold(&sidecar, "s").await;
     assert_eq!(event(&mut stream).await.0, "granted");
+
     sidecar.signal(Signal::STOP);
-    let asked: Vec<_> = [
+    let requests: Vec<_> = [
         ("GET", lease.clone()),
         ("POST", format!("{lease}/renew")),
         ("DELETE", lease),
@@ -199,22 +218,25 @@ async fn the_first_answer_after_a_stop_is_lost() {
     .into();
     sleep(Duration::from_millis(2_500)).await;
     sidecar.signal(Signal::CONT);
-    for asked in asked {
-        let answer = asked.answer().await;
+
+    for request in requests {
+        let answer = request.answer().await;
         assert_eq!(
             (answer.status, &answer.body["code"]),
             (410, &"lease_lost".into())
         );
     }
+
     let mut next = event(&mut stream).await;
     while next.0 == "renewed" {
-        // Written before the pause, but read only now.
+        // This event was sent before the pause, but is read only now.
         next = event(&mut stream).await;
     }
     assert_eq!(next.0, "lost");
 }
 
-/// Waits until the sidecar, which must always be ready, has exactly these concerns: names with reasons.
+/// Waits until `/readyz` lists exactly these concerns, each given as `[name, reason]`. Asserts that
+/// the sidecar stays ready the whole time.
 async fn until_ready_with(sidecar: &Sidecar, concerns: &[Value]) {
     let start = Instant::now();
     loop {
@@ -228,17 +250,20 @@ async fn until_ready_with(sidecar: &Sidecar, concerns: &[Value]) {
         if told.eq(concerns.iter().cloned()) {
             return;
         }
+
         assert!(start.elapsed() < Duration::from_secs(40), "{ready:?}");
         sleep(Duration::from_millis(20)).await;
     }
 }
 
-/// S14: a sidecar without its backend keeps running, is ready, reports the failure, and recovers by itself.
+/// A sidecar whose backend is down keeps running, stays ready, reports the failure, and recovers by
+/// itself.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_backend_that_is_down_at_startup_is_reported_and_reconnected() {
     let server: RedisServer = redis(&[]);
     server.kill();
     let sidecar = Sidecar::start(&on(&server.url())).await;
+
     let refused = call(&sidecar, "POST", &Sidecar::lock("k"), "").await;
     assert_eq!(refused.status, 503, "{refused:?}");
     assert!(refused.head.contains("\r\nretry-after: "), "{refused:?}");
@@ -252,6 +277,7 @@ async fn a_backend_that_is_down_at_startup_is_reported_and_reconnected() {
         policy.to_string().contains("Unavailable") || policy.to_string().contains("Unreachable"),
         "{policy}"
     );
+
     server.start_again();
     until(&sidecar, ("POST", &Sidecar::lock("k"), ""), 200).await;
     until_ready_with(&sidecar, &[]).await;

@@ -1,4 +1,4 @@
-//! Tests with many leases, and with few resources.
+//! Tests of a sidecar under heavy load, and with scarce resources.
 
 use std::{
     sync::{
@@ -18,28 +18,34 @@ use tokio::{
 
 use super::caller::{acquire, ask, call, metric, on, redis};
 
-/// S5: a release may race with renewals, but afterwards nothing is renewed and the key is free.
+/// A release may race with a renewal, but afterwards nothing is renewed and the key is free.
 #[tokio::test(flavor = "multi_thread")]
 async fn released_holds_are_not_renewed() {
     const CALLERS: usize = 20;
     const EACH: usize = 500;
+
     let server = redis(&[]);
     let sidecar = Arc::new(Sidecar::start(&on(&server.url())).await);
+
     let mut callers = JoinSet::new();
     for caller in 0..CALLERS {
         let sidecar = Arc::clone(&sidecar);
         callers.spawn(async move {
             let mut connection = sidecar.connect().await?;
-            // The shortest ttl, so that a renewal is always due.
+            // Use the shortest ttl, so that a renewal is always about to be due.
             let body = r#"{"ttl":"100ms","wait":"30s"}"#;
             for round in 0..EACH {
                 let path = Sidecar::lock(&format!("k/{}", (caller + round) % 10));
                 let lease = match connection.acquire(&path, body).await {
                     Ok(lease) => lease,
-                    // On a busy machine the lease may be lost before it is granted, or afterwards. Both are reported.
+                    // On a busy machine, the lease may be lost before or after it is granted. The
+                    // sidecar reports both cases, and neither fails the test.
                     Err(error) if error.to_string().contains("lost_while_acquiring") => continue,
                     Err(error) => return Err(error),
                 };
+
+                // Release most leases almost immediately, and a few around the time of their first
+                // renewal.
                 let delay = rand::rng().random_range(0..40);
                 sleep(Duration::from_millis(if delay > 35 {
                     delay
@@ -47,6 +53,7 @@ async fn released_holds_are_not_renewed() {
                     delay / 20
                 }))
                 .await;
+
                 let released = connection.release(&lease.id).await;
                 if let Err(error) = released
                     && !error.to_string().contains("lease_lost")
@@ -60,7 +67,8 @@ async fn released_holds_are_not_renewed() {
     while let Some(ended) = callers.join_next().await {
         ended.unwrap().unwrap();
     }
-    // Longer than `retain`, so that the last holds have been released.
+
+    // Wait longer than `retain`, so that the last holds have been released.
     sleep(Duration::from_secs(2)).await;
     let renewals = metric(&sidecar, "pawl_lease_renewals_total").await;
     let other = Sidecar::start(&on(&server.url())).await;
@@ -69,6 +77,7 @@ async fn released_holds_are_not_renewed() {
         assert_eq!(call(&other, "GET", &path, "").await.body["held"], false);
         assert_eq!(call(&other, "POST", &path, "").await.status, 200);
     }
+
     assert_eq!(
         metric(&sidecar, "pawl_lease_renewals_total").await,
         renewals
@@ -76,26 +85,28 @@ async fn released_holds_are_not_renewed() {
     assert_eq!(metric(&sidecar, "pawl_locks_held").await, 0);
 }
 
-/// S12: with a twentieth of a processor, 64 files and little memory, a lease is either renewed in time or reported as
-/// lost in time.
+/// With 5 % of a CPU, 64 file descriptors and 64 MiB of memory, the sidecar either renews a lease
+/// in time or reports it as lost in time.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_sidecar_with_few_resources_reports_the_truth() {
     let server = redis(&[]);
     let sidecar = Sidecar::start(&on(&server.url())).await;
     let other = Sidecar::start(&on(&server.url())).await;
+
     let pid = Pid::from_raw(sidecar.id()).unwrap();
-    let limit = |resource, most| {
-        let most = Rlimit {
-            current: Some(most),
-            maximum: Some(most),
+    let limit = |resource, max| {
+        let rlimit = Rlimit {
+            current: Some(max),
+            maximum: Some(max),
         };
-        prlimit(Some(pid), resource, most).unwrap();
+        prlimit(Some(pid), resource, rlimit).unwrap();
     };
     limit(Resource::Nofile, 64);
     limit(Resource::Data, 64 << 20);
+
     let is_over = Arc::new(AtomicBool::new(false));
     let stopped = Arc::clone(&is_over);
-    // Simulates a quota of 5 ms in each 100 ms.
+    // Simulate a CPU quota of 5 ms per 100 ms.
     let quota = std::thread::spawn(move || {
         while !stopped.load(Ordering::Relaxed) {
             for (signal, millis) in [(Signal::STOP, 95), (Signal::CONT, 5)] {
@@ -104,23 +115,28 @@ async fn a_sidecar_with_few_resources_reports_the_truth() {
             }
         }
     });
+
     let mut idle = Vec::new();
     let mut last = 0;
     let start = Instant::now();
     let mut rounds = 0;
     while start.elapsed() < Duration::from_secs(12) {
-        // More connections than files that it may open.
+        // Pile up idle connections, to exhaust the sidecar's file descriptors.
         idle.extend(std::net::TcpStream::connect(sidecar.api));
+
         let asked = Instant::now();
         let path = Sidecar::lock("k");
-        let answer = ask(sidecar.api, "POST", &path, r#"{"ttl":"2s","wait":"5s"}"#);
-        let answer = timeout(Duration::from_secs(10), answer.answer_or_end()).await;
+        let request = ask(sidecar.api, "POST", &path, r#"{"ttl":"2s","wait":"5s"}"#);
+        let answer = timeout(Duration::from_secs(10), request.answer_or_end()).await;
         let Some(answer) = answer.ok().flatten().filter(|answer| answer.status == 200) else {
             continue;
         };
+
         rounds += 1;
         let token = answer.body["fencingToken"].as_u64().unwrap();
-        assert!(token > last, "tokens climb");
+        assert!(token > last, "tokens must increase");
+
+        // The other sidecar must not get the key before the reported expiry.
         let told = answer.body["expiresInMs"].as_u64().unwrap()
             + answer.body["waitedMs"].as_u64().unwrap();
         let next = call(
@@ -134,17 +150,21 @@ async fn a_sidecar_with_few_resources_reports_the_truth() {
             next.status == 423 || asked.elapsed() >= Duration::from_millis(told),
             "two holders: {next:?}"
         );
+
         last = next.body["fencingToken"]
             .as_u64()
             .unwrap_or(token)
             .max(token);
+
         let lease = format!("/v1/leases/{}", answer.body["leaseId"].as_str().unwrap());
         let released = ask(sidecar.api, "DELETE", &lease, "");
         let _ = timeout(Duration::from_secs(5), released.answer_or_end()).await;
     }
+
     is_over.store(true, Ordering::Relaxed);
     quota.join().unwrap();
-    assert!(rounds > 3, "it served {rounds} times");
+    assert!(rounds > 3, "only {rounds} grants");
+
     drop(idle);
     let (lease, token) = acquire(&sidecar, "after", "").await;
     assert!(token > 0 && !sidecar.log().contains("panicked"));

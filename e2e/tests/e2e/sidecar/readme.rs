@@ -1,4 +1,4 @@
-//! The request at the top of the README, as a reader types it.
+//! Runs the example request at the top of the README, as a reader would type it.
 
 use std::process::Command;
 
@@ -8,6 +8,7 @@ use pawl_e2e::{
 };
 use serde_json::{Map, Value, json};
 
+/// Returns the field names of a JSON object.
 fn fields(answer: &str) -> Vec<String> {
     let answer: Map<String, Value> =
         serde_json::from_str(answer).unwrap_or_else(|error| panic!("{error}: {answer}"));
@@ -17,14 +18,17 @@ fn fields(answer: &str) -> Vec<String> {
 #[tokio::test]
 async fn the_request_of_the_readme_is_answered_as_shown() {
     let sidecar = Sidecar::start(&json!({"backend": {"memory": {}}})).await;
+
     let page = read(&root().join("README.md"));
     let (_, rest) = page.split_once("```console\n$ ").unwrap();
     let (block, _) = rest.split_once("```").unwrap();
     let (request, shown) = block.split_once('\n').unwrap();
+
     let request = request
         .replace("localhost:4600", &sidecar.api.to_string())
         .replace("/payments", &format!("/{POLICY}"));
     let output = Command::new("sh").args(["-c", &request]).output().unwrap();
     let answer = String::from_utf8(output.stdout).unwrap();
+
     assert_eq!(fields(&answer), fields(shown), "{answer}");
 }

@@ -1,4 +1,4 @@
-//! Golden files of every problem that a backend causes. `make bless` regenerates them.
+//! A golden file with every problem response that a backend can cause. `make bless` regenerates it.
 
 use std::{fmt::Write as _, path::Path, process::Command, time::Duration};
 
@@ -17,7 +17,7 @@ use super::caller::{Answer, acquire, call, on, redis, until};
 
 const KEY: &str = "account/1";
 
-/// Replaces times and ports, which differ in each run.
+/// Replaces durations and ports, which differ between runs, with fixed values.
 fn settle(value: &mut Value, port: &str) {
     match value {
         Value::Object(fields) => {
@@ -34,7 +34,7 @@ fn settle(value: &mut Value, port: &str) {
     }
 }
 
-/// The answer as in the golden file. Its code is replaced by the name of the test case.
+/// Asserts that the response is the problem `code`, and formats it as a section of the golden file.
 fn shown(code: &str, port: u16, mut answer: Answer) -> String {
     let status = if code == "unconfirmed" { 202 } else { 503 };
     assert_eq!(
@@ -48,6 +48,7 @@ fn shown(code: &str, port: u16, mut answer: Answer) -> String {
             .contains("content-type: application/problem+json"),
         "{answer:?}"
     );
+
     settle(&mut answer.body, &port.to_string());
     let mut text = format!("## {code}\n");
     if answer.head.contains("retry-after: ") {
@@ -66,14 +67,17 @@ async fn try_lock(sidecar: &Sidecar) -> Answer {
     call(sidecar, "POST", &Sidecar::lock(KEY), "").await
 }
 
+/// Renders the problems caused by a server that first hangs and is then killed.
 async fn silent_and_gone() -> String {
     let server = redis(&[]);
     let sidecar = Sidecar::start(&on(&server.url())).await;
     let (lease, _) = acquire(&sidecar, "held", "{\"ttl\":\"500ms\"}").await;
+
     server.pause();
     let release = format!("{lease}?confirm=true");
     let (unconfirmed, unknown) =
         futures::join!(call(&sidecar, "DELETE", &release, ""), try_lock(&sidecar));
+
     server.resume();
     server.kill();
     let lock = Sidecar::lock("another");
@@ -82,18 +86,23 @@ async fn silent_and_gone() -> String {
         sleep(Duration::from_millis(50)).await;
         unavailable = call(&sidecar, "POST", &lock, "").await;
     }
+
     let port = server.port();
     shown("unconfirmed", port, unconfirmed)
         + &shown("backend_no_answer", port, unknown)
         + &shown("backend_unavailable", port, unavailable)
 }
 
+/// Renders the problem caused by a server that is out of memory. Existing leases can still be
+/// renewed and released.
 async fn full() -> String {
     let server = redis(&[]);
     let sidecar = Sidecar::start(&on(&server.url())).await;
     let (lease, _) = acquire(&sidecar, "held", "").await;
+
     let _: String = server.run(&["CONFIG", "SET", "maxmemory", "1"]);
     let text = shown("backend_full", server.port(), try_lock(&sidecar).await);
+
     let renewed = call(
         &sidecar,
         "POST",
@@ -101,19 +110,24 @@ async fn full() -> String {
         "{\"ttl\":\"5s\"}",
     )
     .await;
-    assert_eq!(renewed.status, 200, "R9: {renewed:?}");
+    assert_eq!(renewed.status, 200, "{renewed:?}");
     assert_eq!(call(&sidecar, "DELETE", &lease, "").await.status, 204);
+
     text
 }
 
+/// Renders the problems caused by a missing password, an unsafe eviction policy and an untrusted
+/// certificate.
 async fn set_up_wrongly() -> String {
     let closed = redis(&["requirepass secret"]);
     let sidecar = Sidecar::start(&on(&closed.url())).await;
     let mut text = shown("backend_config", closed.port(), try_lock(&sidecar).await);
+
     let evicting = redis(&["maxmemory-policy allkeys-lru"]);
     let sidecar = Sidecar::start(&on(&evicting.url())).await;
     text += &shown("backend_unsafe", evicting.port(), try_lock(&sidecar).await);
-    let identity = Authority::new("nobody knows it").issue(&["localhost"], false);
+
+    let identity = Authority::new("untrusted").issue(&["localhost"], false);
     let encrypted = RedisServer::start(RedisOptions {
         tls: Some((None, identity)),
         ..RedisOptions::default()
@@ -124,6 +138,7 @@ async fn set_up_wrongly() -> String {
     text + &shown("backend_tls", port, try_lock(&sidecar).await)
 }
 
+/// Renders the problem of a multi-key acquire that loses one key while it waits for another.
 async fn lost_on_the_way() -> String {
     let sidecar = Sidecar::start(&json!({
         "backend": { "memory": {} },
@@ -131,18 +146,22 @@ async fn lost_on_the_way() -> String {
     }))
     .await;
     acquire(&sidecar, "b", "").await;
+
     let body = r#"{"keys":["a","b"],"wait":"20s","maxHold":"300ms"}"#;
     let list = Sidecar::lock("");
     let answer = call(&sidecar, "POST", list.trim_end_matches('/'), body).await;
+
     let free = ("POST", &*Sidecar::lock("a"), "");
     until(&sidecar, free, 200).await;
+
     shown("lost_while_acquiring", 0, answer)
 }
 
-/// The images have no file but the program, so the sidecar brings the authorities of the web itself.
+/// The container image has no files besides the program, so the sidecar has the public root
+/// certificates built in. It must report an unknown CA even if the system has no trust store.
 #[test]
 fn an_unknown_authority_is_reported_as_such_without_files_of_the_system() {
-    let identity = Authority::new("nobody knows it").issue(&["localhost"], false);
+    let identity = Authority::new("untrusted").issue(&["localhost"], false);
     let server = RedisServer::start(RedisOptions {
         tls: Some((None, identity)),
         ..RedisOptions::default()
@@ -155,6 +174,7 @@ fn an_unknown_authority_is_reported_as_such_without_files_of_the_system() {
         "spec": on(&server.tls_url()),
     });
     std::fs::write(folder.path().join("p.json"), policy.to_string()).unwrap();
+
     let hide = "mount -t tmpfs none /etc/ssl && exec \"$0\" --check \"$1\" --connect";
     let output = Command::new("unshare")
         .args(["--mount", "sh", "-c", hide])
@@ -164,6 +184,7 @@ fn an_unknown_authority_is_reported_as_such_without_files_of_the_system() {
         .env_remove("SSL_CERT_DIR")
         .output()
         .unwrap();
+
     let text = String::from_utf8_lossy(&output.stdout);
     assert!(text.contains("(unknown_ca)"), "{text} {output:?}");
 }
@@ -174,11 +195,13 @@ async fn golden_bodies_of_each_503() {
         + &full().await
         + &set_up_wrongly().await
         + &lost_on_the_way().await;
+
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden/refusals.md");
     expect_test::expect_file![path].assert_eq(&text);
 }
 
-/// Servers that have just started do not count for minutes, so callers hear that, and not to come back every two seconds.
+/// A Redlock node that has just started does not count towards the quorum for minutes. The response
+/// says so, and asks for a longer retry delay than the usual two seconds.
 #[tokio::test]
 async fn redlock_names_nodes_that_do_not_count_yet() {
     let nodes = [(); 3].map(|()| redis(&[]));
@@ -192,6 +215,7 @@ async fn redlock_names_nodes_that_do_not_count_yet() {
         "acquire": { "order": "Any" },
     }))
     .await;
+
     let answer = try_lock(&sidecar).await;
     assert_eq!(answer.status, 503, "{answer:?}");
     let detail = answer.body["detail"].as_str().unwrap();

@@ -1,5 +1,6 @@
-//! N4: every backend with a `tls` verifies the authority, the name and the dates of its server's certificate, and never falls back to
-//! plain text. The tests of each server show that a good certificate works there.
+//! Tests that every backend with a `tls` setting verifies the issuer, the name and the validity
+//! period of the server's certificate, and never falls back to plaintext. Each backend's own tests
+//! show that a valid certificate works.
 
 use std::sync::Arc;
 
@@ -16,9 +17,12 @@ use tokio::{
 };
 use tokio_rustls::TlsAcceptor;
 
-/// Shows a certificate to each client. Panics if one accepts it, or sends anything but a handshake.
+/// Presents a certificate to every client that connects. Panics if a client accepts it, or starts
+/// with anything other than a TLS handshake.
 async fn show(listener: TcpListener, identity: &Identity, backend: &str) {
+    /// The content type of a TLS handshake record, which is the record's first byte.
     const HANDSHAKE: u8 = 22;
+
     let certificate = CertificateDer::from_pem_slice(identity.certificate.as_bytes()).unwrap();
     let key = PrivateKeyDer::from_pem_slice(identity.key.as_bytes()).unwrap();
     let config = rustls::ServerConfig::builder_with_provider(pawl_kit::tls::provider())
@@ -27,18 +31,21 @@ async fn show(listener: TcpListener, identity: &Identity, backend: &str) {
         .with_no_client_auth()
         .with_single_cert(vec![certificate], key);
     let acceptor = TlsAcceptor::from(Arc::new(config.unwrap()));
+
     loop {
         let (mut stream, _) = listener.accept().await.unwrap();
-        // Postgres is asked first whether it speaks TLS.
+
+        // A Postgres client first sends an `SSLRequest`, and waits for the reply `S`.
         if backend == "postgres" && stream.read_u64().await.is_ok() {
             drop(stream.write_u8(b'S').await);
         }
+
         let mut first = [HANDSHAKE];
         drop(stream.peek(&mut first).await);
-        assert_eq!(first, [HANDSHAKE], "{backend} sends plain text");
+        assert_eq!(first, [HANDSHAKE], "{backend} sends plaintext");
         assert!(
             acceptor.accept(stream).await.is_err(),
-            "{backend} accepts it"
+            "{backend} accepts the certificate"
         );
     }
 }
@@ -58,7 +65,8 @@ fn spec(backend: &str, address: &str) -> Value {
 
 #[tokio::test]
 async fn no_backend_uses_a_server_that_cannot_be_trusted() {
-    let (ours, secrets) = (Authority::new("ours"), tempfile::tempdir().unwrap());
+    let ours = Authority::new("ours");
+    let secrets = tempfile::tempdir().unwrap();
     let folder = secrets.path().join(POLICY);
     std::fs::create_dir(&folder).unwrap();
     for (file, text) in [
@@ -68,9 +76,10 @@ async fn no_backend_uses_a_server_that_cannot_be_trusted() {
     ] {
         std::fs::write(folder.join(file), text).unwrap();
     }
+
     for (identity, reason) in [
         (
-            Authority::new("strange").issue(&["127.0.0.1"], false),
+            Authority::new("untrusted").issue(&["127.0.0.1"], false),
             "unknown_ca",
         ),
         (ours.issue(&["127.0.0.2"], false), "name_mismatch"),
@@ -79,19 +88,23 @@ async fn no_backend_uses_a_server_that_cannot_be_trusted() {
         for backend in ["redis", "postgres", "etcd", "zookeeper", "bucket"] {
             let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
             let spec = spec(backend, &listener.local_addr().unwrap().to_string());
+
             let ask = async {
                 let sidecar =
                     Sidecar::start_in(&[("PAWL_SECRETS", secrets.path().into())], "pod", &spec)
                         .await;
-                let (mut caller, path) = (sidecar.connect().await.unwrap(), Sidecar::lock("a"));
+                let mut caller = sidecar.connect().await.unwrap();
+                let path = Sidecar::lock("a");
                 let (_, problem) = caller
                     .send(Method::POST, &path, r#"{"wait":"20s"}"#)
                     .await
                     .unwrap();
+
                 let problem: Value = serde_json::from_slice(&problem).unwrap();
                 assert_eq!(problem["code"], "backend_tls", "{backend}: {problem}");
                 assert!(problem.to_string().contains(reason), "{backend}: {problem}");
             };
+
             tokio::select! {
                 () = show(listener, &identity, backend) => {}
                 () = ask => {}

@@ -1,4 +1,4 @@
-//! Tests of applications with two sidecars that share keys, on each real server.
+//! Tests of two sidecars that share keys, on each real server.
 
 use std::{ffi::OsString, sync::OnceLock, time::Duration};
 
@@ -20,7 +20,7 @@ use rustix::process::Signal;
 use serde_json::{Value, json};
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
 
-/// The servers that all tests share. Each test has its own keys.
+/// The servers that all tests in this module share. Each test uses its own keys.
 struct Servers {
     redis: RedisServer,
     nodes: [RedisServer; 3],
@@ -38,12 +38,14 @@ fn servers() -> &'static Servers {
     })
 }
 
-/// Only the tests for `make test-all` need it.
+/// Starts ZooKeeper separately, because only the tests of `make test-all` need it.
 fn zookeeper() -> &'static ZookeeperServer {
     static SERVER: OnceLock<ZookeeperServer> = OnceLock::new();
     SERVER.get_or_init(|| ZookeeperServer::start(Duration::from_millis(500)))
 }
 
+/// Returns the spec of a policy for one of the shared servers. `advisory` and `row` are the two
+/// modes of Postgres.
 fn spec(backend: &str) -> Value {
     let servers = servers();
     let postgres = |mode: &str| {
@@ -53,6 +55,7 @@ fn spec(backend: &str) -> Value {
             .replace("postgres://", "postgres://postgres@");
         json!({ "postgres": { "url": url, "mode": mode } })
     };
+
     let (backend, acquire) = match backend {
         "redis" => (
             json!({ "redis": { "url": servers.redis.url() } }),
@@ -81,26 +84,32 @@ fn spec(backend: &str) -> Value {
         }
         _ => (postgres("Row"), json!({})),
     };
+
     json!({ "backend": backend, "lease": { "ttl": "2s", "maxTtl": "2s" }, "acquire": acquire })
 }
 
+/// Starts two sidecars on the same backend, and waits until both can grant locks.
 async fn two(backend: &str) -> [Sidecar; 2] {
     let spec = spec(backend);
     let (one, other) = tokio::join!(
         Sidecar::start_as("one", &spec),
         Sidecar::start_as("other", &spec)
     );
-    // The first lock takes longer, because tables are created and Redlock nodes count only after the longest ttl.
+
+    // The first acquire takes longer, because Postgres has to create its tables, and Redlock nodes
+    // count towards the quorum only after `maxTtl`.
     until_free(&one, &format!("{backend}/one")).await;
     until_free(&other, &format!("{backend}/other")).await;
     [one, other]
 }
 
-/// The path of a key that only this backend's tests use, because both modes of Postgres share one server.
+/// Returns the lock path of a key, prefixed with the backend's name. The prefix is needed because
+/// both Postgres modes share one server.
 fn lock(backend: &str, key: &str) -> String {
     Sidecar::lock(&format!("{backend}/{key}"))
 }
 
+/// Retries until the sidecar can acquire and release the key.
 async fn until_free(sidecar: &Sidecar, key: &str) {
     let mut connection = sidecar.connect().await.unwrap();
     for _ in 0..200 {
@@ -112,20 +121,23 @@ async fn until_free(sidecar: &Sidecar, key: &str) {
     panic!("no lock within 10 s: {}", sidecar.log());
 }
 
-/// Law 10: a key is free for all sidecars once its release was answered, even if its sidecar retains it.
-async fn a_try_follows_a_release(backend: &str) {
+/// Once a release has returned, a try-lock succeeds at any sidecar, even if the first sidecar
+/// retains the hold (invariant: Prompt release).
+async fn a_try_lock_succeeds_after_a_release(backend: &str) {
     const BUSY: Duration = Duration::from_millis(55);
+
     let sidecars = two(backend).await;
     let mut callers = [
         sidecars[0].connect().await.unwrap(),
         sidecars[1].connect().await.unwrap(),
     ];
     let path = lock(backend, "released");
+
     let mut refused = Vec::new();
     let mut since_release = Stalls::from_now();
     for round in 0..50 {
         let caller = &mut callers[round % 2];
-        // Twice, so that the second hold is retained.
+        // Acquire twice, so that the sidecar retains the second hold.
         for _ in 0..2 {
             let asked = Instant::now();
             match caller.acquire(&path, "").await {
@@ -133,7 +145,8 @@ async fn a_try_follows_a_release(backend: &str) {
                     since_release = Stalls::from_now();
                     caller.release(&lease.id).await.unwrap();
                 }
-                // A try waits for 50 ms. If that takes longer, the machine is busy, and the other sidecar may be late too.
+                // A try-lock waits for 50 ms. If it took longer, the machine is busy, and the other
+                // sidecar may be late too.
                 Err(error) if asked.elapsed() > BUSY || !since_release.sum().is_zero() => {
                     println!("{backend}: {error}");
                 }
@@ -141,104 +154,134 @@ async fn a_try_follows_a_release(backend: &str) {
             }
         }
     }
-    // A try waits 10 ms for a release that is on its way. A busy machine delays a few for longer, which law 10 allows.
+
+    // A try-lock waits 10 ms for a release that is in flight. A busy machine delays a few releases
+    // for longer than that, which the invariant allows.
     assert!(refused.len() <= 3, "{backend}: {refused:#?}");
 }
 
-/// A sidecar does not retain a key that another one held since its own last use. Postgres does not report that.
+/// A sidecar does not retain a key that another sidecar has held since its own last use. Postgres
+/// is left out, because it does not report that.
 #[tokio::test]
 async fn sidecars_that_take_turns_retain_nothing() {
     for backend in ["redis", "redlock", "etcd"] {
         let [one, other] = two(backend).await;
         let path = lock(backend, "in-turns");
-        // Only the first lease of a hold has a token that is a multiple of the number of its leases.
+
+        // Only the first lease of a hold has a token that is a multiple of `LEASES_PER_HOLD`.
         let is_from_retained = async |sidecar: &Sidecar| {
             let lease = wait_for(sidecar, &path).await;
             let mut caller = sidecar.connect().await.unwrap();
             caller.release(&lease.id).await.unwrap();
-            // The release reaches the server meanwhile, so that the next acquire does not find the key busy.
+            // Give the release time to reach the server, so that the next acquire does not find the
+            // key busy.
             sleep(Duration::from_millis(30)).await;
             !lease.token.is_multiple_of(LEASES_PER_HOLD.into())
         };
+
         for sidecar in [&one, &other, &one, &other, &one, &one] {
             assert!(!is_from_retained(sidecar).await, "{backend}");
         }
+
         let mut leases = 0;
         while !is_from_retained(&one).await {
             leases += 1;
-            assert!(leases < 10, "{backend}: a key of its own is not retained");
+            assert!(leases < 10, "{backend}: an uncontended key is not retained");
         }
     }
 }
 
-/// A try with an event stream behaves like any other: an ordinary refusal while another pod uses the key, or a grant as
-/// the first event.
-async fn a_stream_that_does_not_wait_is_a_try(backend: &str) {
+/// A try-lock with an event stream behaves like any other try-lock. It gets an ordinary refusal
+/// while another pod holds the key, and otherwise a grant as its first event.
+async fn a_stream_without_a_wait_is_a_try_lock(backend: &str) {
     let [one, other] = two(backend).await;
     let path = lock(backend, "streamed");
     let mut owner = one.connect().await.unwrap();
     let lease = owner.acquire(&path, "").await.unwrap();
+
     let refused = other.connect().await.unwrap().stream(&path, "").await;
     let Err(error) = refused else {
-        panic!("{backend}: it is held");
+        panic!("{backend}: a held key was granted");
     };
     assert!(error.to_string().contains("423"), "{backend}: {error}");
+
     owner.release(&lease.id).await.unwrap();
     let stream = other.connect().await.unwrap().stream(&path, "").await;
     let first = stream.unwrap().next().await.unwrap();
-    assert_eq!(first.expect("it is open").0, "granted", "{backend}");
+    assert_eq!(first.expect("the stream is open").0, "granted", "{backend}");
 }
 
-/// Two pods that try every 250 ms, offset by half an interval, and hold for 10 ms.
+/// Two pods each try the key every 250 ms, offset by half an interval, and hold it for 10 ms.
+/// Nearly every try-lock must be granted.
 async fn pollers_share_a_key(backend: &str) {
     const TRIES: usize = 24;
+
     let sidecars = two(backend).await;
+
     let poll = async |sidecar: &Sidecar, offset| {
         let mut caller = sidecar.connect().await.unwrap();
         sleep(Duration::from_millis(offset)).await;
         let mut turns = interval(Duration::from_millis(250));
-        // Delayed ticks are skipped, so that the offset remains.
+        // Skip missed ticks, to keep the offset.
         turns.set_missed_tick_behavior(MissedTickBehavior::Skip);
         let mut tries = Vec::new();
+
         for _ in 0..TRIES {
             turns.tick().await;
-            let (began, stalls) = (Instant::now(), Stalls::from_now());
+            let started_at = Instant::now();
+            let stalls = Stalls::from_now();
             let lease = caller.acquire(&lock(backend, "polled"), "").await;
-            let is_fine = lease.is_ok() || !stalls.sum().is_zero();
+            let is_granted_or_stalled = lease.is_ok() || !stalls.sum().is_zero();
             if let Ok(lease) = lease {
                 sleep(Duration::from_millis(10)).await;
                 caller.release(&lease.id).await.unwrap();
             }
-            tries.push((began, Instant::now(), is_fine));
+
+            tries.push(Try {
+                started_at,
+                finished_at: Instant::now(),
+                is_granted_or_stalled,
+            });
         }
         tries
     };
     let (one, other) = tokio::join!(poll(&sidecars[0], 0), poll(&sidecars[1], 125));
-    // On a busy machine two tries can still overlap, and then one is refused correctly.
+
+    // On a busy machine, two try-locks can still overlap, and one of them is then rightly refused.
+    // Count only those that overlap no other.
     let share = |own: &[Try], others: &[Try]| {
         let met = |one: &&Try| {
-            others
-                .iter()
-                .any(|other| other.0 < one.1 && one.0 < other.1)
+            others.iter().any(|other| {
+                other.started_at < one.finished_at && one.started_at < other.finished_at
+            })
         };
         let alone: Vec<_> = own.iter().filter(|one| !met(one)).collect();
-        let granted = alone.iter().filter(|one| one.2).count();
-        // 95 in 100 on an idle machine. With so few tries, one more may fail on a busy one.
+        let granted = alone.iter().filter(|one| one.is_granted_or_stalled).count();
+        // An idle machine grants 95 % of them. With so few samples, allow one more failure for a
+        // busy machine.
         assert!(
             granted + 2 >= alone.len() && !alone.is_empty(),
-            "{backend}: {granted} of {} tries that met no other",
+            "{backend}: {granted} of {} non-overlapping try-locks were granted",
             alone.len()
         );
     };
+
     share(&one, &other);
     share(&other, &one);
 }
 
-/// When a try started, when its lease was released or refused, and whether it was granted.
-type Try = (Instant, Instant, bool);
+/// The timing and the result of one try-lock.
+struct Try {
+    started_at: Instant,
+    /// When the try-lock was refused, or its lease was released.
+    finished_at: Instant,
+    /// Whether the try-lock was granted, or a stall of the machine excuses its refusal.
+    is_granted_or_stalled: bool,
+}
 
-/// Law 13: an application that keeps running keeps its promised validity when its sidecar is restarted.
-async fn promised_expiries_outlive_the_sidecar(backend: &str) {
+/// An application may rely on its lease until the reported expiry, even if its sidecar is
+/// terminated or killed (invariant: Reported expiries are binding).
+async fn reported_expiries_outlive_the_sidecar(backend: &str) {
     let clock = Clock::system();
     for signal in [Signal::TERM, Signal::KILL] {
         let [one, other] = two(backend).await;
@@ -250,31 +293,36 @@ async fn promised_expiries_outlive_the_sidecar(backend: &str) {
                 "kill"
             },
         );
+
         let mut owner = one.connect().await.unwrap();
         let asked = clock.now();
         let lease = owner.acquire(&path, "").await.unwrap();
         let told = asked.saturating_add(Duration::from_millis(lease.expires_in_ms));
+
         one.signal(signal);
         let next = wait_for(&other, &path).await;
+
         let late = clock.now().saturating_since(told);
         assert!(
             clock.now() >= told,
-            "{backend}, {signal:?}: granted before the promised expiry"
+            "{backend}, {signal:?}: granted before the reported expiry"
         );
-        // A lease of etcd lasts longer than the hold, and its server ends leases twice a second.
+        // An etcd lease outlasts the hold, and etcd expires leases only twice a second.
         let most = Duration::from_secs(if backend == "etcd" { 5 } else { 3 });
         assert!(late < most, "{backend}, {signal:?}: {late:?} late");
         assert!(next.token > lease.token);
     }
 }
 
+/// Acquires a key, waiting up to 20 s for it.
 async fn wait_for(sidecar: &Sidecar, path: &str) -> Lease {
     let mut caller = sidecar.connect().await.unwrap();
     caller.acquire(path, r#"{"wait":"20s"}"#).await.unwrap()
 }
 
-/// S9, S15: a sidecar as the injector sets it up gets SIGTERM, and its application goes on. With `Correctness` the key
-/// stays with the application for as long as it was told. With `Efficiency` it has 3 s to end.
+/// A sidecar that is configured like an injected one receives SIGTERM, while its application keeps
+/// running. With `Correctness`, the application keeps the key until the reported expiry. With
+/// `Efficiency`, it has 3 s to finish.
 async fn an_application_that_outlives_sigterm_keeps_its_key(backend: &str) {
     let clock = Clock::system();
     let is_safe = !matches!(backend, "redis" | "redlock");
@@ -282,13 +330,15 @@ async fn an_application_that_outlives_sigterm_keeps_its_key(backend: &str) {
     if is_safe {
         spec["purpose"] = "Correctness".into();
     }
+
     let environment = [("PAWL_ON_TERM", OsString::from("release"))];
     let one = Sidecar::start_in(&environment, "one", &spec).await;
     let other = Sidecar::start_as("other", &spec).await;
     until_free(&one, &format!("{backend}/warm")).await;
+
     let path = lock(backend, "outlives");
     let asked = clock.now();
-    // The connection is closed, so nothing shows whether the application lives.
+    // The connection is dropped, so the sidecar cannot tell whether the application is alive.
     let lease = one
         .connect()
         .await
@@ -296,7 +346,9 @@ async fn an_application_that_outlives_sigterm_keeps_its_key(backend: &str) {
         .acquire(&path, "")
         .await
         .unwrap();
-    let (terminated, stalls) = (clock.now(), Stalls::from_now());
+
+    let terminated = clock.now();
+    let stalls = Stalls::from_now();
     one.signal(Signal::TERM);
     let application = async {
         let mut told = asked.saturating_add(Duration::from_millis(lease.expires_in_ms));
@@ -306,7 +358,10 @@ async fn an_application_that_outlives_sigterm_keeps_its_key(backend: &str) {
             answers += 1;
             sleep(Duration::from_millis(20)).await;
         }
-        assert!(answers > 0, "{backend}: the sidecar answered no longer");
+        assert!(
+            answers > 0,
+            "{backend}: the sidecar never responded after SIGTERM"
+        );
         told
     };
     let next = async {
@@ -314,11 +369,12 @@ async fn an_application_that_outlives_sigterm_keeps_its_key(backend: &str) {
         (clock.now(), next.token)
     };
     let (told, (granted, token)) = tokio::join!(application, next);
+
     let waited = granted.saturating_since(terminated);
     if is_safe {
         assert!(
             granted >= told,
-            "{backend}: granted to two after {waited:?}"
+            "{backend}: granted to a second holder after {waited:?}"
         );
     } else {
         let free_after = Duration::from_secs(3)..Duration::from_secs(4) + stalls.sum();
@@ -327,13 +383,14 @@ async fn an_application_that_outlives_sigterm_keeps_its_key(backend: &str) {
     assert!(token > lease.token);
 }
 
-/// Until when an application may rely on a lease, as its sidecar answers; none once it does not answer, or the lease is
-/// lost.
+/// Queries the sidecar for a lease's expiry. Returns `None` if the sidecar does not respond or the
+/// lease is lost.
 async fn expiry(clock: &Clock, sidecar: &Sidecar, lease: &str) -> Option<pawl_lock::Instant> {
     let asked = clock.now();
     let mut caller = sidecar.connect().await.ok()?;
     let path = format!("/v1/leases/{lease}");
     let (status, body) = caller.send(Method::GET, &path, Bytes::new()).await.ok()?;
+
     let lease: Value = serde_json::from_slice(&body).unwrap();
     let left = lease["expiresInMs"]
         .as_u64()
@@ -341,42 +398,44 @@ async fn expiry(clock: &Clock, sidecar: &Sidecar, lease: &str) -> Option<pawl_lo
     left.map(|left| asked.saturating_add(Duration::from_millis(left)))
 }
 
-macro_rules! on {
+/// Defines a module for each backend, with one test for each scenario above.
+macro_rules! backend_tests {
     ($($backend:ident)*) => {$(
         mod $backend {
             #[tokio::test]
-            async fn a_try_follows_a_release() {
-                crate::sidecar::together::a_try_follows_a_release(stringify!($backend)).await;
+            async fn a_try_lock_succeeds_after_a_release() {
+                super::a_try_lock_succeeds_after_a_release(stringify!($backend)).await;
             }
 
             #[tokio::test]
-            async fn a_stream_that_does_not_wait_is_a_try() {
-                crate::sidecar::together::a_stream_that_does_not_wait_is_a_try(stringify!($backend)).await;
+            async fn a_stream_without_a_wait_is_a_try_lock() {
+                super::a_stream_without_a_wait_is_a_try_lock(stringify!($backend)).await;
             }
 
             #[tokio::test]
             async fn pollers_share_a_key() {
-                crate::sidecar::together::pollers_share_a_key(stringify!($backend)).await;
+                super::pollers_share_a_key(stringify!($backend)).await;
             }
 
             #[tokio::test]
-            async fn promised_expiries_outlive_the_sidecar() {
-                crate::sidecar::together::promised_expiries_outlive_the_sidecar(stringify!($backend)).await;
+            async fn reported_expiries_outlive_the_sidecar() {
+                super::reported_expiries_outlive_the_sidecar(stringify!($backend)).await;
             }
 
             #[tokio::test]
             async fn an_application_that_outlives_sigterm_keeps_its_key() {
-                crate::sidecar::together::an_application_that_outlives_sigterm_keeps_its_key(stringify!($backend)).await;
+                super::an_application_that_outlives_sigterm_keeps_its_key(stringify!($backend)).await;
             }
         }
     )*};
 }
 
-on!(redis redlock advisory etcd);
+backend_tests!(redis redlock advisory etcd);
 
-on!(row zookeeper);
+// Only `make test-all` runs these.
+backend_tests!(row zookeeper);
 
-/// The sockets of a process: those that it listens on, and its connections.
+/// Counts the sidecar's sockets, both listeners and connections.
 fn sockets(sidecar: &Sidecar) -> usize {
     let files = std::fs::read_dir(format!("/proc/{}/fd", sidecar.id())).unwrap();
     let targets = files.filter_map(|file| std::fs::read_link(file.ok()?.path()).ok());
@@ -385,16 +444,20 @@ fn sockets(sidecar: &Sidecar) -> usize {
         .count()
 }
 
-/// A sidecar closes its connections a minute after its last use, and one with a lease does not. The first try after the pause is
-/// granted, and its sidecar receives notifications again.
+/// A sidecar closes its backend connections a minute after their last use, unless it has a lease.
+/// The first try-lock after that is granted, and the sidecar receives notifications again.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn idle_sidecars_disconnect() {
+    // A sidecar on the memory backend has no backend connections, so it is the baseline.
     let local = Sidecar::start_as("local", &json!({"backend": {"memory": {}}})).await;
     let idles = ["redis", "redlock", "advisory", "row", "etcd", "zookeeper"].map(async |backend| {
         let [idle, holder] = two(backend).await;
-        let (path, held) = (lock(backend, "idle"), lock(backend, "not-idle"));
+        let path = lock(backend, "idle");
+        let held = lock(backend, "not-idle");
+
         let mut owner = holder.connect().await.unwrap();
         let lease = owner.acquire(&held, "").await.unwrap();
+
         let start = Instant::now();
         let before = idle
             .connect()
@@ -409,10 +472,11 @@ async fn idle_sidecars_disconnect() {
             .release(&before.id)
             .await
             .unwrap();
+
         while sockets(&idle) > sockets(&local) {
             assert!(
                 start.elapsed() < Duration::from_secs(100),
-                "{backend}: it stays connected"
+                "{backend}: the idle sidecar stays connected"
             );
             sleep(Duration::from_millis(200)).await;
         }
@@ -421,6 +485,7 @@ async fn idle_sidecars_disconnect() {
             "{backend}: {:?}",
             start.elapsed()
         );
+
         let after = idle
             .connect()
             .await
@@ -429,9 +494,10 @@ async fn idle_sidecars_disconnect() {
             .await
             .unwrap();
         assert!(after.token > before.token, "{backend}");
+
         let released = async {
             sleep(Duration::from_millis(200)).await;
-            // It fails if the lease was lost.
+            // This release fails if the holder lost its lease in the meantime.
             holder
                 .connect()
                 .await
@@ -442,5 +508,6 @@ async fn idle_sidecars_disconnect() {
         };
         tokio::join!(wait_for(&idle, &held), released);
     });
+
     futures::future::join_all(idles).await;
 }

@@ -19,24 +19,29 @@ use serde_json::{Value, json};
 
 use super::{Cluster, NAMESPACE, locks};
 
+/// The service account of the operator.
 pub(super) const OPERATOR: &str = "system:serviceaccount:pawl-system:pawl-operator";
+/// The service account of the startup check.
 const CHECK: &str = "system:serviceaccount:pawl-system:pawl-check";
-/// How long it may take until an admission policy is enforced.
+/// How long to wait for the API server to start enforcing an admission policy.
 const PATIENCE: Duration = Duration::from_secs(30);
 
 #[tokio::test]
 async fn each_account_has_only_the_permissions_that_it_needs() {
     let cluster = Cluster::installed().await;
+
     the_operator_may_write_its_own_config_maps(&cluster).await;
     the_operator_may_use_its_own_lease_and_read_no_secret(&cluster).await;
     locks::who_locks_by_leases_may_write_only_those_with_the_prefix(&cluster).await;
     the_check_says_why_the_webhook_is_not_there(&cluster, "failed calling webhook").await;
-    // The webhook would refuse pods with the label, because no operator is running.
+
+    // No operator is running, so the webhook would reject every labelled pod. Remove it.
     let hooks: Api<MutatingWebhookConfiguration> = Api::all(cluster.server.client());
     hooks
         .delete("00-pawl-inject", &DeleteParams::default())
         .await
-        .expect("the administrator may");
+        .expect("allowed for the administrator");
+
     the_operator_may_touch_labelled_pods_and_nothing_else(&cluster).await;
     the_check_may_only_try(&cluster).await;
     frequent_writes_of_others_match_no_policy(&cluster).await;
@@ -51,7 +56,7 @@ fn pod(name: &str, labels: &Value) -> Value {
     })
 }
 
-/// Applies a merge patch and returns the text of the refusal.
+/// Applies a merge patch. Returns the error message if the API server rejects it.
 pub(super) async fn merge<K>(api: &Api<K>, name: &str, patch: Value) -> Result<(), String>
 where
     K: Clone + serde::de::DeserializeOwned + std::fmt::Debug,
@@ -64,7 +69,8 @@ where
     answer.map(|_| ()).map_err(|error| error.to_string())
 }
 
-/// Retries until an admission policy is enforced, that is until the forbidden request is refused with this text.
+/// Retries a forbidden request until it is rejected with an error that contains `text`. The API
+/// server needs a moment to start enforcing a new admission policy.
 pub(super) async fn until_refused<F>(what: impl Fn() -> F, text: &str)
 where
     F: Future<Output = Result<(), String>>,
@@ -76,7 +82,7 @@ where
             Err(refusal) if refusal.contains(text) => return,
             _ => assert!(
                 start.elapsed() < PATIENCE,
-                "not refused with {text:?}: {answer:?}"
+                "not rejected with {text:?}: {answer:?}"
             ),
         }
         tokio::time::sleep(Duration::from_millis(50)).await;
@@ -93,12 +99,14 @@ async fn the_operator_may_touch_labelled_pods_and_nothing_else(cluster: &Cluster
         let pod: Pod = serde_json::from_value(pod(name, &labels)).expect("a valid pod");
         pods.create(&PostParams::default(), &pod)
             .await
-            .expect("the administrator may");
+            .expect("allowed for the administrator");
     }
+
     let pods: Api<Pod> = Api::namespaced(cluster.client_as(OPERATOR), "shop");
     let annotate = |name: &str, value: Value| json!({"metadata": {"annotations": {name: value}}});
     let only_annotation = "may change no annotation of a pod but pawl.dev/policy-sum";
-    // A different value each time, in case one is accepted before the policy is enforced.
+
+    // Use a new value for each attempt, in case one is accepted before the policy is enforced.
     let tries = std::cell::Cell::new(0);
     let next = || {
         tries.set(tries.get() + 1);
@@ -109,18 +117,18 @@ async fn the_operator_may_touch_labelled_pods_and_nothing_else(cluster: &Cluster
 
     merge(&pods, "bound", annotate("pawl.dev/policy-sum", json!("1")))
         .await
-        .expect("the account may do this");
+        .expect("allowed for this account");
     merge(&pods, "bound", annotate("pawl.dev/policy-sum", json!("2")))
         .await
-        .expect("again");
-    let now = pods.get("bound").await.expect("it may read pods");
+        .expect("the annotation can be changed");
+    let now = pods.get("bound").await.expect("the operator may read pods");
     assert_eq!(now.annotations()["pawl.dev/policy-sum"], "2");
     merge(&pods, "bound", annotate("pawl.dev/restarted", json!("1")))
         .await
-        .expect("the other one");
+        .expect("the restart annotation can be set");
     merge(&pods, "bound", annotate("pawl.dev/policy-sum", Value::Null))
         .await
-        .expect("and back");
+        .expect("the annotation can be removed");
 
     let nothing_else = "may change nothing of a pod but the annotation";
     for (name, patch, said) in [
@@ -173,27 +181,33 @@ async fn the_operator_may_touch_labelled_pods_and_nothing_else(cluster: &Cluster
         ),
     ] {
         let refusal = merge(&pods, name, patch.clone()).await;
-        let refusal = refusal.expect_err(&format!("{name} {patch} is not refused"));
+        let refusal = refusal.expect_err(&format!("{name} {patch} is not rejected"));
         assert!(refusal.contains(said), "{name} {patch}: {refusal}");
     }
+
     let forbidden = pods.delete("bound", &DeleteParams::default()).await;
     assert!(
         forbidden
-            .expect_err("the account may not")
+            .expect_err("forbidden for this account")
             .to_string()
             .contains("forbidden")
     );
+
     let new: Pod = serde_json::from_value(pod("new", &json!({}))).expect("a valid pod");
     let forbidden = pods.create(&PostParams::default(), &new).await;
     assert!(
         forbidden
-            .expect_err("the account may not")
+            .expect_err("forbidden for this account")
             .to_string()
             .contains("forbidden")
     );
 }
 
-/// The API server converts each object that an admission policy matches, and counts those that its conditions exclude.
+/// Frequent writes by other clients, such as status updates of pods, must not match Pawl's
+/// admission policies.
+///
+/// The API server converts every object that a policy matches, even if the policy's match
+/// conditions then exclude it. Its metrics count how often these conditions are evaluated.
 async fn frequent_writes_of_others_match_no_policy(cluster: &Cluster) {
     let client = cluster.server.client();
     let excluded = async || {
@@ -205,22 +219,24 @@ async fn frequent_writes_of_others_match_no_policy(cluster: &Cluster) {
         });
         lines.map(str::to_owned).collect::<Vec<_>>()
     };
+
     let pods: Api<Pod> = Api::namespaced(client.clone(), "shop");
     let annotation = json!({"metadata": {"annotations": {"keep": "changed"}}});
     merge(&pods, "bound", annotation)
         .await
-        .expect("the administrator may");
+        .expect("allowed for the administrator");
+
     let before = excluded().await;
-    assert!(!before.is_empty(), "a change of a pod is matched");
+    assert!(!before.is_empty(), "a pod update matches a policy");
 
     let status = Patch::Merge(json!({"status": {"phase": "Running"}}));
     pods.patch_status("bound", &PatchParams::default(), &status)
         .await
-        .expect("the administrator may");
+        .expect("allowed for the administrator");
     let maps: Api<ConfigMap> = Api::namespaced(client.clone(), "shop");
     merge(&maps, "settings", json!({"data": {"a": "b"}}))
         .await
-        .expect("the administrator may");
+        .expect("allowed for the administrator");
     assert_eq!(excluded().await, before);
 }
 
@@ -248,11 +264,12 @@ async fn the_operator_may_write_its_own_config_maps(cluster: &Cluster) {
             &map("pawl-policy-taken", "somebody"),
         )
         .await
-        .expect("the administrator may");
+        .expect("allowed for the administrator");
     admin
         .create(&PostParams::default(), &map("settings", "somebody"))
         .await
-        .expect("the administrator may");
+        .expect("allowed for the administrator");
+
     let params = PostParams::default();
     let update = async |name: &str| {
         let answer = maps
@@ -261,13 +278,18 @@ async fn the_operator_may_write_its_own_config_maps(cluster: &Cluster) {
         answer.map(|_| ()).map_err(|error| error.to_string())
     };
     until_refused(|| update("settings"), "whose name starts with pawl-policy-").await;
+
     let other = maps.create(&params, &map("other", "pawl-operator")).await;
     let refusal = other.expect_err("the name has no prefix").to_string();
     assert!(refusal.contains("whose name starts with"), "{refusal}");
+
     maps.create(&params, &map("pawl-policy-p", "pawl-operator"))
         .await
-        .expect("the account may do this");
-    update("pawl-policy-p").await.expect("it is its own");
+        .expect("allowed for this account");
+    update("pawl-policy-p")
+        .await
+        .expect("the operator owns the object");
+
     let refusal = update("pawl-policy-taken")
         .await
         .expect_err("the object belongs to another owner");
@@ -281,9 +303,10 @@ async fn the_operator_may_write_its_own_config_maps(cluster: &Cluster) {
             .to_string()
             .contains("that it made")
     );
+
     maps.delete("pawl-policy-p", &DeleteParams::default())
         .await
-        .expect("it is its own");
+        .expect("the operator owns the object");
 }
 
 async fn the_operator_may_use_its_own_lease_and_read_no_secret(cluster: &Cluster) {
@@ -295,51 +318,56 @@ async fn the_operator_may_use_its_own_lease_and_read_no_secret(cluster: &Cluster
         json!({"spec": {"holderIdentity": "a"}}),
     )
     .await
-    .expect("its own");
+    .expect("the operator owns the Lease");
+
     let others: Api<Lease> = Api::namespaced(operator.clone(), "shop");
     let refused = others.list(&ListParams::default()).await;
     assert!(
         refused
-            .expect_err("the object is not its own")
+            .expect_err("the object belongs to another owner")
             .to_string()
             .contains("forbidden")
     );
 
-    // Law 8: it never reads Secrets.
+    // The operator never reads Secrets (invariant: Confined secrets).
     for namespace in [NAMESPACE, "shop"] {
         let secrets: Api<Secret> = Api::namespaced(operator.clone(), namespace);
         let refused = secrets.list(&ListParams::default()).await;
         assert!(
             refused
-                .expect_err("law 8")
+                .expect_err("the operator may not read Secrets")
                 .to_string()
                 .contains("forbidden"),
             "{namespace}"
         );
     }
-    // The account may not change other webhooks.
+
+    // The operator has no access to other webhook configurations.
     let hooks: Api<MutatingWebhookConfiguration> = Api::all(operator);
     let refused = hooks.get("somebody-elses").await;
     assert!(
         refused
-            .expect_err("the object is not its own")
+            .expect_err("the object belongs to another owner")
             .to_string()
             .contains("forbidden")
     );
 }
 
-/// Runs `pawl-operator check-webhook` with its own account. No operator is running, so it always fails.
+/// Runs `pawl-operator check-webhook` with the check's account, and asserts that its error contains
+/// `reason`. The check always fails, because no operator is running.
 async fn the_check_says_why_the_webhook_is_not_there(cluster: &Cluster, why: &str) {
     let client = cluster.client_as(CHECK);
     let outcome = check(client, NAMESPACE, Duration::from_secs(6)).await;
-    let error = outcome.expect_err("nobody answers").to_string();
+    let error = outcome.expect_err("no operator is running").to_string();
     assert!(error.contains(why), "{error}");
 }
 
-/// The account of the startup check may send dry runs for pods, but cannot create one.
+/// The account of the startup check may create pods only in a dry run, and only in its own
+/// namespace.
 async fn the_check_may_only_try(cluster: &Cluster) {
     let check = cluster.client_as(CHECK);
     let pods: Api<Pod> = Api::namespaced(check.clone(), NAMESPACE);
+
     let tries = std::cell::Cell::new(0);
     let create = || {
         tries.set(tries.get() + 1);
@@ -352,6 +380,7 @@ async fn the_check_may_only_try(cluster: &Cluster) {
         }
     };
     until_refused(create, "the check of Pawl's webhook may change nothing").await;
+
     let pod: Pod = serde_json::from_value(pod("tried", &json!({}))).expect("a valid pod");
     let dry = PostParams {
         dry_run: true,
@@ -359,7 +388,8 @@ async fn the_check_may_only_try(cluster: &Cluster) {
     };
     pods.create(&dry, &pod)
         .await
-        .expect("the account may do this");
+        .expect("allowed for this account");
+
     let elsewhere: Api<Pod> = Api::namespaced(check.clone(), "shop");
     assert!(elsewhere.create(&dry, &pod).await.is_err());
     let resource = ApiResource::erase::<Secret>(&());

@@ -1,4 +1,5 @@
-//! Tests that the API server decides about policies and their changes as the tables in `crds/testdata` specify.
+//! Tests that the API server accepts or rejects each policy change as `crds/testdata/changes.yaml`
+//! specifies.
 
 use std::{collections::BTreeMap, path::PathBuf};
 
@@ -13,12 +14,17 @@ use serde_json::{Value, json};
 
 use super::Cluster;
 
+/// One case of `changes.yaml`.
 #[derive(Deserialize)]
 struct Changed {
     name: String,
+    /// The name of the policy in `policies/` that the case starts from.
     base: String,
+    /// The fields to set before the policy is created.
     from: BTreeMap<String, Value>,
+    /// The fields that the edit sets.
     to: BTreeMap<String, Value>,
+    /// The field that the rejection must name, or `None` if the edit is allowed.
     field: Option<String>,
 }
 
@@ -26,7 +32,7 @@ fn testdata(name: &str) -> PathBuf {
     root().join("crds/testdata").join(name)
 }
 
-/// Sets fields by their dotted paths; null removes a field.
+/// Sets the fields at the given dotted paths. A null value removes the field.
 fn set(document: &mut Value, fields: &BTreeMap<String, Value>) {
     for (path, value) in fields {
         let (parents, last) = path.rsplit_once('.').unwrap_or(("", path));
@@ -37,6 +43,7 @@ fn set(document: &mut Value, fields: &BTreeMap<String, Value>) {
             }
             place = &mut place[name];
         }
+
         if value.is_null() {
             place.as_object_mut().expect("an object").remove(last);
         } else {
@@ -52,29 +59,32 @@ async fn keys_for_correctness_are_not_moved_by_an_edit() {
     let kind = GroupVersionKind::gvk("pawl.dev", "v1alpha1", "LockPolicy");
     let kind = ApiResource::from_gvk(&kind);
     let api: Api<DynamicObject> = Api::namespaced_with(cluster.server.client(), "shop", &kind);
+
     let cases: Vec<Changed> =
-        serde_yaml::from_str(&read(&testdata("changes.yaml"))).expect("a table");
+        serde_yaml::from_str(&read(&testdata("changes.yaml"))).expect("a list of cases");
     assert!(cases.len() > 20, "{}", cases.len());
+
     for (number, case) in cases.iter().enumerate() {
         let base = read(&testdata(&format!("policies/{}.yaml", case.base)));
         let mut document: Value = serde_yaml::from_str(&base).expect("valid YAML");
         let name = format!("case-{number}");
         document["metadata"] = json!({"name": name, "namespace": "shop"});
         set(&mut document, &case.from);
+
         let object = |document: &Value| -> DynamicObject {
             serde_json::from_value(document.clone()).expect("a valid object")
         };
         api.create(&PostParams::default(), &object(&document))
             .await
             .unwrap_or_else(|error| panic!("{}: {error}", case.name));
+
         set(&mut document, &case.to);
-        let fields = json!({"apiVersion": document["apiVersion"], "kind": document["kind"], "spec": document["spec"]});
-        // In a merge patch, null removes a field.
-        let mut patch = fields;
+        let mut patch = json!({"apiVersion": document["apiVersion"], "kind": document["kind"], "spec": document["spec"]});
         set_nulls(&mut patch, &case.to);
         let mut params = PatchParams::default().dry_run();
         params.field_validation = Some(ValidationDirective::Strict);
         let changed = api.patch(&name, &params, &Patch::Merge(patch)).await;
+
         match (&case.field, changed) {
             (None, Ok(_)) => {}
             (Some(field), Err(error)) => {
@@ -91,9 +101,10 @@ async fn keys_for_correctness_are_not_moved_by_an_edit() {
     }
 }
 
+/// Writes an explicit null for each removed field, which is how a merge patch removes one.
 fn set_nulls(patch: &mut Value, fields: &BTreeMap<String, Value>) {
-    for path in fields.iter().filter(|(_, value)| value.is_null()) {
-        let mut names = path.0.split('.').peekable();
+    for (path, _) in fields.iter().filter(|(_, value)| value.is_null()) {
+        let mut names = path.split('.').peekable();
         let mut place = &mut *patch;
         while let Some(name) = names.next() {
             if names.peek().is_none() {

@@ -1,4 +1,4 @@
-//! Tests of accounts that are bound to `pawl-kubernetes-locks`.
+//! Tests of accounts that are bound to the ClusterRole `pawl-kubernetes-locks`.
 
 use k8s_openapi::api::coordination::v1::Lease;
 use kube::{
@@ -12,7 +12,8 @@ use super::{
     accounts::{merge, until_refused},
 };
 
-/// Creates accounts that lock, that also run an election, and that do neither.
+/// Binds roles to three accounts and a node. `app` takes locks, `leader` takes locks and also runs
+/// a leader election, and `other` uses Leases without Pawl.
 async fn bind_accounts(cluster: &Cluster) {
     let role = |kind: &str, name: &str, rules: Value| {
         json!({"apiVersion": "rbac.authorization.k8s.io/v1", "kind": kind, "metadata": {"name": name, "namespace": "shop"}, "rules": rules}).to_string()
@@ -26,16 +27,20 @@ async fn bind_accounts(cluster: &Cluster) {
         })
         .to_string()
     };
+
     let leases =
         json!([{"apiGroups": ["coordination.k8s.io"], "resources": ["leases"], "verbs": ["*"]}]);
     let exempt = json!([{"apiGroups": ["pawl.dev"], "resources": ["locks"], "resourceNames": ["my-leader"], "verbs": ["exempt"]}]);
-    // The permissions of an account that locks, to show that the policy is not applied to a node.
+
+    // The node gets the same role as `app`, to show that the admission policy does not apply to
+    // nodes.
     let node = json!({
         "apiVersion": "rbac.authorization.k8s.io/v1", "kind": "RoleBinding",
         "metadata": {"name": "node", "namespace": "shop"},
         "roleRef": {"apiGroup": "rbac.authorization.k8s.io", "kind": "ClusterRole", "name": "pawl-kubernetes-locks"},
         "subjects": [{"apiGroup": "rbac.authorization.k8s.io", "kind": "User", "name": "system:node:a"}],
     });
+
     for document in [
         node.to_string(),
         role("Role", "elections", leases),
@@ -49,8 +54,11 @@ async fn bind_accounts(cluster: &Cluster) {
     }
 }
 
+/// An account that uses the `kubernetes` backend may write only Leases whose names have Pawl's
+/// prefix.
 pub(super) async fn who_locks_by_leases_may_write_only_those_with_the_prefix(cluster: &Cluster) {
     bind_accounts(cluster).await;
+
     let leases_of = |account: &str| -> Api<Lease> {
         Api::namespaced(
             cluster.client_as(&format!("system:serviceaccount:shop:{account}")),
@@ -70,14 +78,15 @@ pub(super) async fn who_locks_by_leases_may_write_only_those_with_the_prefix(clu
             .await;
         answer.map(|_| ()).map_err(|error| error.to_string())
     };
+
     let admin: Api<Lease> = Api::namespaced(cluster.server.client(), "shop");
     admin
         .create(&PostParams::default(), &lease("elected"))
         .await
-        .expect("the administrator may");
+        .expect("allowed for the administrator");
 
     let said = "may write only Leases whose name starts with";
-    // A different name each time, in case one is accepted before the policy is enforced.
+    // Use a new name for each attempt, in case one is accepted before the policy is enforced.
     let tries = std::cell::Cell::new(0);
     let next = || {
         tries.set(tries.get() + 1);
@@ -85,9 +94,10 @@ pub(super) async fn who_locks_by_leases_may_write_only_those_with_the_prefix(clu
         async move { create("app", &name).await }
     };
     until_refused(next, said).await;
+
     create("app", "pawl.jobs.nightly")
         .await
-        .expect("the account may do this");
+        .expect("allowed for this account");
     let app = leases_of("app");
     merge(
         &app,
@@ -95,41 +105,45 @@ pub(super) async fn who_locks_by_leases_may_write_only_those_with_the_prefix(clu
         json!({"spec": {"holderIdentity": "a"}}),
     )
     .await
-    .expect("and renew");
+    .expect("the Lease can be renewed");
+
     for refusal in [
         merge(&app, "elected", json!({"spec": {"holderIdentity": "a"}})).await,
         create("app", "my-leader").await,
         create("app", "pawl-operator").await,
         create("leader", "another").await,
     ] {
-        let refusal = refusal.expect_err("it has not the prefix");
+        let refusal = refusal.expect_err("the name lacks the prefix");
         assert!(refusal.contains(said), "{refusal}");
     }
     let refusal = app.delete("elected", &DeleteParams::default()).await;
     assert!(
         refusal
-            .expect_err("it has not the prefix")
+            .expect_err("the name lacks the prefix")
             .to_string()
             .contains(said)
     );
+
     app.delete("pawl.jobs.nightly", &DeleteParams::default())
         .await
-        .expect("its own");
+        .expect("the name has the prefix");
 
-    // The API server does not ask its authorizer about heartbeats.
+    // The admission policy skips nodes, so that their heartbeats cause no authorizer calls.
     let node: Api<Lease> = Api::namespaced(cluster.client_as("system:node:a"), "shop");
     node.create(&PostParams::default(), &lease("a"))
         .await
         .expect("heartbeats of nodes are not checked");
 
-    // Exempt names, accounts without locks, and administrators are not restricted.
-    create("leader", "my-leader").await.expect("it is exempt");
+    // The policy does not restrict exempt names, accounts that take no locks, or administrators.
+    create("leader", "my-leader").await.expect("exempt name");
     create("leader", "pawl.jobs.other")
         .await
-        .expect("and locks");
-    create("other", "anything").await.expect("it does not lock");
+        .expect("the name has the prefix");
+    create("other", "anything")
+        .await
+        .expect("unrestricted account");
     admin
         .delete("elected", &DeleteParams::default())
         .await
-        .expect("the administrator may");
+        .expect("allowed for the administrator");
 }

@@ -12,7 +12,8 @@ use serde_json::Value;
 
 use super::Cluster;
 
-/// The kinds are those that the API server serves by itself, and Pawl's.
+/// Covers the built-in kinds and `LockPolicy`. Objects of cert-manager and the Prometheus operator
+/// are skipped, because their definitions are not installed.
 #[tokio::test]
 async fn the_api_server_accepts_every_object_of_every_set_of_values() {
     let cluster = Cluster::bare().await;
@@ -25,13 +26,17 @@ async fn the_api_server_accepts_every_object_of_every_set_of_values() {
         .run()
         .await
         .expect("discovery succeeds");
+
     let mut taken = BTreeSet::new();
     for chart in ALL {
-        for entry in std::fs::read_dir(folder(chart).join("testdata")).expect("it exists") {
-            let path = entry.expect("the folder can be read").path();
+        for entry in std::fs::read_dir(folder(chart).join("testdata"))
+            .expect("the testdata directory exists")
+        {
+            let path = entry.expect("the directory is readable").path();
             if !path.to_string_lossy().ends_with(".values.yaml") {
                 continue;
             }
+
             let values = path.display().to_string();
             for object in cluster.helm.objects(chart, &["--values", &values]) {
                 let kind = object["kind"]
@@ -44,6 +49,7 @@ async fn the_api_server_accepts_every_object_of_every_set_of_values() {
                 {
                     continue;
                 }
+
                 let name = object["metadata"]["name"].clone();
                 dry_run(&client, &served, object)
                     .await
@@ -52,6 +58,7 @@ async fn the_api_server_accepts_every_object_of_every_set_of_values() {
             }
         }
     }
+
     let expected = [
         "ClusterRole",
         "ClusterRoleBinding",
@@ -79,7 +86,7 @@ async fn the_api_server_accepts_every_object_of_every_set_of_values() {
     assert!(missing.is_empty(), "no set of values renders {missing:?}");
 }
 
-/// The examples in the documentation, applied as readers do.
+/// Applies the examples in `docs/examples` as a reader would.
 #[tokio::test]
 async fn the_api_server_accepts_every_example() {
     let cluster = Cluster::bare().await;
@@ -89,10 +96,11 @@ async fn the_api_server_accepts_every_example() {
         .run()
         .await
         .expect("discovery succeeds");
+
     let folder = root().join("docs/examples");
     let mut taken = 0;
-    for entry in std::fs::read_dir(folder).expect("there are examples") {
-        let path = entry.expect("the folder can be read").path();
+    for entry in std::fs::read_dir(folder).expect("docs/examples exists") {
+        let path = entry.expect("the directory is readable").path();
         for mut object in documents(&read(&path)) {
             object["metadata"]["namespace"] = "shop".into();
             dry_run(&client, &served, object)
@@ -101,6 +109,7 @@ async fn the_api_server_accepts_every_example() {
             taken += 1;
         }
     }
+
     assert!(taken >= 6, "only {taken} examples");
 }
 
@@ -112,13 +121,15 @@ async fn dry_run(client: &Client, served: &Discovery, object: Value) -> kube::Re
     let (resource, capabilities) = served
         .resolve_gvk(&kind)
         .unwrap_or_else(|| panic!("{kind:?} is not served"));
+
     let api: Api<DynamicObject> = match capabilities.scope {
         Scope::Cluster => Api::all_with(client.clone(), &resource),
         Scope::Namespaced => {
-            let namespace = object.namespace().expect("the charts name their namespace");
+            let namespace = object.namespace().expect("the object has a namespace");
             Api::namespaced_with(client.clone(), &namespace, &resource)
         }
     };
+
     let mut params = PatchParams::apply("pawl-e2e").dry_run().force();
     params.field_validation = Some(ValidationDirective::Strict);
     api.patch(&object.name_any(), &params, &Patch::Apply(&object))

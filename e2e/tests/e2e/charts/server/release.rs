@@ -1,4 +1,4 @@
-//! Tests of the objects that an installation, an upgrade and an uninstallation change or leave.
+//! Tests which objects an install, an upgrade and an uninstall change or leave behind.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -13,8 +13,10 @@ use tokio::time::{Instant, sleep};
 
 use super::{Cluster, accounts::OPERATOR};
 
-/// The resources that the API server serves. If a group is removed between the list of groups and the request for its
-/// resources, the discovery fails and is repeated.
+/// Discovers the resources that the API server serves.
+///
+/// Retries on 404, which happens when a group is removed after it was listed but before its
+/// resources were requested.
 async fn served(client: &Client) -> Discovery {
     let start = Instant::now();
     loop {
@@ -24,23 +26,25 @@ async fn served(client: &Client) -> Discovery {
                 assert!(start.elapsed() < Duration::from_secs(30), "{status}");
                 sleep(Duration::from_millis(100)).await;
             }
-            Err(error) => panic!("it tells what it serves: {error}"),
+            Err(error) => panic!("discovery failed: {error}"),
         }
     }
 }
 
-/// All stored objects that the API server did not create itself, as `resource namespace/name`.
+/// Lists all stored objects except Events and APIServices, as `resource namespace/name`.
 async fn everything(client: &Client) -> BTreeSet<String> {
     let served = served(client).await;
     let mut all = BTreeSet::new();
     for group in served.groups() {
         for (resource, capabilities) in group.recommended_resources() {
-            // An APIService is created and deleted with its definition, but asynchronously.
+            // An APIService is created and deleted along with its custom resource definition, but
+            // asynchronously.
             if !capabilities.supports_operation(verbs::LIST)
                 || ["Event", "APIService"].contains(&resource.kind.as_str())
             {
                 continue;
             }
+
             let api: Api<DynamicObject> = Api::all_with(client.clone(), &resource);
             let Ok(list) = api.list(&ListParams::default()).await else {
                 continue;
@@ -51,6 +55,7 @@ async fn everything(client: &Client) -> BTreeSet<String> {
             }
         }
     }
+
     all
 }
 
@@ -59,8 +64,9 @@ async fn uninstall_leaves_only_what_the_values_say() {
     let cluster = Cluster::bare().await;
     let client = cluster.server.client();
     let mut before = everything(&client).await;
-    // The address of the API server's own Service, which the server may add later.
+    // The API server may allocate the address of its own Service later.
     before.insert("ipaddresses /10.0.0.1".to_owned());
+
     cluster.helm("install", "pawl", &[]);
     cluster.helm(
         "install",
@@ -77,11 +83,9 @@ async fn uninstall_leaves_only_what_the_values_say() {
         "lockpolicies bank/pawl-demo-redis",
         "statefulsets bank/pawl-demo-redis",
     ] {
-        assert!(
-            during.contains(object),
-            "{object} is not there: {during:#?}"
-        );
+        assert!(during.contains(object), "{object} is missing: {during:#?}");
     }
+
     cluster.uninstall("pawl-demo");
     cluster.uninstall("pawl");
     let left = gone_but(
@@ -92,13 +96,15 @@ async fn uninstall_leaves_only_what_the_values_say() {
     .await;
     assert_eq!(left, ["customresourcedefinitions /lockpolicies.pawl.dev"]);
 
-    // The next installation adopts a kept definition, and deletes it if the values say so.
+    // The next install adopts the kept definition. With `crds.keep=false`, the uninstall deletes
+    // it.
     cluster.helm("install", "pawl", &["--set", "crds.keep=false"]);
     cluster.uninstall("pawl");
     assert_eq!(gone_but(&client, &before, &[]).await, Vec::<String>::new());
 }
 
-/// The objects that are new compared to `before`, once no others than `expected` are left.
+/// Returns the objects that were not in `before`. Deletion is asynchronous, so this polls up to 100
+/// times until exactly the `expected` objects remain.
 async fn gone_but(client: &Client, before: &BTreeSet<String>, expected: &[&str]) -> Vec<String> {
     let mut left = Vec::new();
     for _ in 0..100 {
@@ -112,7 +118,7 @@ async fn gone_but(client: &Client, before: &BTreeSet<String>, expected: &[&str])
     left
 }
 
-/// The operator owns the webhook's authorities, so neither an upgrade nor a change of values removes them.
+/// The operator owns the webhook's CA bundle, so an upgrade must keep it, even if values change.
 #[tokio::test]
 async fn an_upgrade_keeps_the_authority_that_the_operator_published() {
     let cluster = Cluster::installed().await;
@@ -121,25 +127,28 @@ async fn an_upgrade_keeps_the_authority_that_the_operator_published() {
     let mut hook = hooks
         .get("00-pawl-inject")
         .await
-        .expect("the operator may read it");
+        .expect("the operator may read the configuration");
+
     let authority = k8s_openapi::ByteString(Authority::new("one").certificate().into_bytes());
-    hook.webhooks.as_mut().expect("it has one")[0]
+    hook.webhooks.as_mut().expect("there is a webhook")[0]
         .client_config
         .ca_bundle = Some(authority.clone());
     hooks
         .replace("00-pawl-inject", &PostParams::default(), &hook)
         .await
-        .expect("the operator may write it");
+        .expect("the operator may write the configuration");
+
     cluster.helm(
         "upgrade",
         "pawl",
         &["--set", "webhook.timeoutSeconds=7,operator.replicas=3"],
     );
+
     let hook = hooks
         .get("00-pawl-inject")
         .await
-        .expect("the operator may read it");
-    let hook = &hook.webhooks.expect("it has one")[0];
+        .expect("the operator may read the configuration");
+    let hook = &hook.webhooks.expect("there is a webhook")[0];
     assert_eq!(hook.timeout_seconds, Some(7));
     assert_eq!(hook.client_config.ca_bundle.as_ref(), Some(&authority));
 }
