@@ -1,7 +1,8 @@
-# The bank that loses money, and then does not: one static program, run as nobody, and nothing else. The context is the folder that the program was built into:
+# The demo bank. The image contains only one static binary, which runs as an unprivileged user. The
+# build context is cargo's output directory:
 #   cargo build --release --target x86_64-unknown-linux-musl -p pawl-demo
 #   buildah build --file images/demo.Dockerfile target/x86_64-unknown-linux-musl/release
-# There is no shell. The program has the certificate authorities of the web in it.
+# The image has no shell. The public root certificates are compiled into the binary.
 FROM scratch
 COPY pawl-demo /pawl-demo
 EXPOSE 8080

@@ -1,7 +1,8 @@
-# The operator: one static program, run as nobody, and nothing else. The context is the folder that the program was built into:
+# The operator. The image contains only one static binary, which runs as an unprivileged user. The
+# build context is cargo's output directory:
 #   cargo build --release --target x86_64-unknown-linux-musl -p pawl-operator
 #   buildah build --file images/operator.Dockerfile target/x86_64-unknown-linux-musl/release
-# There is no shell. The program has the certificate authorities of the web in it.
+# The image has no shell. The public root certificates are compiled into the binary.
 FROM scratch
 COPY pawl-operator /pawl-operator
 # 8443: the webhook. 4601: metrics and health.

@@ -1,12 +1,14 @@
-# The sidecar: two static programs, run as nobody, and nothing else. The context is the folder that they were built into:
+# The sidecar. The image contains only two static binaries, which run as an unprivileged user. The
+# build context is cargo's output directory:
 #   cargo build --release --target x86_64-unknown-linux-musl -p pawl-sidecar -p pawl-cli
 #   buildah build --file images/sidecar.Dockerfile target/x86_64-unknown-linux-musl/release
-# There is no shell. The program has the certificate authorities of the web in it.
+# The image has no shell. The public root certificates are compiled into the sidecar.
 FROM scratch
 COPY pawl-sidecar /pawl-sidecar
-# For pawl.dev/cli. It runs in the application's image, which may have another C library or none.
+# The CLI, for the annotation pawl.dev/cli. It must be static, because it runs in the application's
+# image, which may have a different C library or none.
 COPY pawl /pawl
-# 4600: the API, on the loopback of its pod. 4601: metrics, health and status.
+# 4600: the API, on the pod's loopback interface. 4601: metrics, health and status.
 EXPOSE 4600 4601
 USER 65532:65532
 ENTRYPOINT ["/pawl-sidecar"]

@@ -1,5 +1,5 @@
 name: Bug
-description: Pawl does something that its documentation does not say
+description: Pawl does not behave as documented
 labels: [bug]
 body:
   - type: markdown
@@ -14,7 +14,7 @@ body:
   - type: textarea
     id: how
     attributes:
-      label: How can we see it?
+      label: How can we reproduce it?
       description: Commands, or the seed that `make nemesis` printed.
     validations:
       required: true
@@ -42,5 +42,5 @@ body:
     id: logs
     attributes:
       label: Logs and `/status` of the sidecar
-      description: "`kubectl logs POD -c pawl-sidecar`. Pawl logs no passwords and no whole leaseId."
+      description: "`kubectl logs POD -c pawl-sidecar`. Pawl never logs passwords or a complete leaseId."
       render: text

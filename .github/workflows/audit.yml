@@ -1,6 +1,6 @@
 name: Audit
 
-# An advisory can appear on any day, so this runs without a commit too.
+# An advisory can be published at any time, so this also runs on a daily schedule.
 on:
   schedule:
     - cron: "41 5 * * *"

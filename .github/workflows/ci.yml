@@ -25,10 +25,10 @@ jobs:
         run: [test, lint, bench CASE=quick]
     runs-on: ubuntu-24.04
     timeout-minutes: 60
-    # A bare Debian, as the README promises. rust-toolchain.toml chooses the compiler.
+    # A plain Debian, which the README says is sufficient. rust-toolchain.toml selects the compiler.
     container:
       image: rust:1.95-bookworm
-      # Tests make namespaces and mounts.
+      # The tests create namespaces and mounts.
       options: --privileged
     steps:
       - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
@@ -42,7 +42,7 @@ jobs:
         if: failure()
         with:
           name: logs
-          # The whole output, histories of the nemesis, and logs of the test cluster.
+          # The full test output, the nemesis histories, and the logs of the test cluster.
           path: |
             target/test.log
             target/tmp/nemesis/
@@ -56,7 +56,7 @@ jobs:
     steps:
       - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
         with:
-          # All commits of the pull request.
+          # Fetch all commits of the pull request.
           fetch-depth: 0
           persist-credentials: false
       - run: scripts/lint-commits "$BASE..$HEAD"

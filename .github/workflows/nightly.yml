@@ -1,6 +1,6 @@
 name: Nightly
 
-# Runs all tests, and searches for faults that the tests of a commit have no time to find.
+# Runs all tests, and searches for bugs that take too long to find on every commit.
 on:
   schedule:
     - cron: "17 1 * * *"
@@ -62,7 +62,7 @@ jobs:
         if: failure()
         with:
           name: ${{ steps.name.outputs.name }}
-          # Input that broke a parser, histories with their seed, and mutants that no test noticed.
+          # Inputs that broke a parser, histories with their seeds, and mutants that no test caught.
           path: |
             target/test.log
             fuzz/artifacts/

@@ -3,7 +3,7 @@ name: Release
 on:
   push:
     tags: ["v*"]
-  # A rehearsal on any branch: everything is made, nothing is published.
+  # A dry run on any branch, which builds everything and publishes nothing.
   workflow_dispatch:
 
 permissions:
@@ -20,7 +20,7 @@ jobs:
     steps:
       - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
         with:
-          # The tag of the version, too.
+          # Fetch the version tag too.
           fetch-depth: 0
           persist-credentials: false
       - uses: ./.github/actions/prepare
@@ -28,7 +28,7 @@ jobs:
           cache-key: release
       - run: make release
         env:
-          # An empty secret means a key that is thrown away.
+          # If the secret is empty, the release is signed with a throwaway key.
           COSIGN_KEY: ${{ secrets.COSIGN_PRIVATE_KEY && 'env://COSIGN_PRIVATE_KEY' || '' }}
           COSIGN_PRIVATE_KEY: ${{ secrets.COSIGN_PRIVATE_KEY }}
           COSIGN_PASSWORD: ${{ secrets.COSIGN_PASSWORD }}
@@ -60,14 +60,14 @@ jobs:
     needs: [make, test]
     runs-on: ubuntu-24.04
     timeout-minutes: 30
-    # Approvals of people are set there.
+    # Required approvals are configured in this environment.
     environment: release
     permissions:
-      # The release's page.
+      # To create the GitHub release.
       contents: write
-      # Images and charts.
+      # To push images and charts.
       packages: write
-      # The identity that signs where there is no key, and that attests the provenance.
+      # For keyless signing and for attesting the provenance.
       id-token: write
       attestations: write
     steps:
@@ -95,7 +95,7 @@ jobs:
           COSIGN_KEY: ${{ secrets.COSIGN_PRIVATE_KEY && 'env://COSIGN_PRIVATE_KEY' || '' }}
           COSIGN_PRIVATE_KEY: ${{ secrets.COSIGN_PRIVATE_KEY }}
           COSIGN_PASSWORD: ${{ secrets.COSIGN_PASSWORD }}
-      - name: Make the release's page
+      - name: Create the GitHub release
         run: gh release create "$GITHUB_REF_NAME" --verify-tag --notes-file target/release-files/notes.md target/release-files/*
         env:
           GH_TOKEN: ${{ github.token }}

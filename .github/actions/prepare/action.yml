@@ -1,5 +1,5 @@
 name: Prepare
-description: Restores what was built before, and lets git read the work tree from inside a container.
+description: Restores the build cache, and lets git read the work tree from inside a container.
 inputs:
   cache-key:
     description: Jobs with the same key build the same things, and share a cache.
@@ -12,5 +12,5 @@ runs:
     - uses: Swatinem/rust-cache@6323deb102c322ba6fcbdcafc7e3dddab59af2b6 # v2.9.2
       with:
         shared-key: ${{ inputs.cache-key }}
-        # Only `main` writes the cache: those of pull requests would push it out.
+        # Only `main` saves the cache, because caches of pull requests would evict it.
         save-if: ${{ github.ref == 'refs/heads/main' }}

@@ -1,4 +1,4 @@
-{{/* Names of all objects begin with this. */}}
+{{/* The prefix of all object names. */}}
 {{- define "demo.fullname" -}}
 {{- if .Values.fullnameOverride -}}
 {{- .Values.fullnameOverride | trunc 40 | trimSuffix "-" -}}
@@ -17,7 +17,7 @@
 {{- default (printf "%s-%s" (include "demo.fullname" .) .Values.policy.backend) .Values.policy.name -}}
 {{- end -}}
 
-{{/* How many Redis servers there are. */}}
+{{/* The number of Redis servers. */}}
 {{- define "demo.redisNodes" -}}
 {{- if eq .Values.policy.backend "redis" -}}1
 {{- else if eq .Values.policy.backend "redlock" -}}{{ .Values.redis.nodes }}
@@ -30,7 +30,7 @@
 {{- ternary 2379 2181 (eq .Values.policy.backend "etcd") -}}
 {{- end -}}
 
-{{/* What each pod here is allowed: as much as the Pod Security Standard restricted lets it. */}}
+{{/* Security contexts that satisfy the Pod Security Standard `restricted`. */}}
 {{- define "demo.podSecurityContext" -}}
 runAsNonRoot: true
 runAsUser: {{ . }}
@@ -46,7 +46,7 @@ capabilities:
   drop: [ALL]
 {{- end -}}
 
-{{/* Labels of every object. Call with (dict "root" $ "component" "bank"). */}}
+{{/* The labels of every object. Call with (dict "root" $ "component" "bank"). */}}
 {{- define "demo.labels" -}}
 {{ include "demo.selector" . }}
 app.kubernetes.io/version: {{ .root.Chart.AppVersion | quote }}
@@ -64,11 +64,11 @@ app.kubernetes.io/instance: {{ .root.Release.Name }}
 app.kubernetes.io/component: {{ .component }}
 {{- end -}}
 
-{{/* Call with (dict "root" $ "image" .Values.bank.image). */}}
+{{/* The full reference of an image. Call with (dict "root" $ "image" .Values.bank.image). */}}
 {{- define "demo.image" -}}
 {{- $repository := .image.repository -}}
 {{- with .root.Values.global.imageRegistry -}}
-{{- /* The first part of a repository is a registry if it has a dot or a port. */ -}}
+{{- /* The first segment of a repository is a registry if it has a dot or a port. */ -}}
 {{- $repository = printf "%s/%s" (trimSuffix "/" .) (regexReplaceAll "^([^/]+[.:][^/]*|localhost)/" $repository "") -}}
 {{- end -}}
 {{- if .image.digest -}}

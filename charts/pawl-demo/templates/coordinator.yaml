@@ -1,4 +1,4 @@
-{{- /* One server of etcd or ZooKeeper, with the backend of that name. */ -}}
+{{- /* A single etcd or ZooKeeper server, if policy.backend selects one of them. */ -}}
 {{- $kind := .Values.policy.backend }}
 {{- if and (has $kind (list "etcd" "zookeeper")) (eq .Values.bank.lockMode "sidecar") }}
 {{- $name := printf "%s-%s" (include "demo.fullname" .) $kind }}

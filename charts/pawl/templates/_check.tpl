@@ -1,4 +1,5 @@
-{{/* Metadata that keeps service meshes out of these pods: with the proxy as an ordinary container they would never end. */}}
+{{/* Metadata that keeps service meshes out of the check pods, which would never complete with a
+proxy as an ordinary container. */}}
 {{- define "pawl.checkLabels" -}}
 {{ include "pawl.labels" (dict "root" . "component" "check") }}
 sidecar.istio.io/inject: "false"
@@ -7,7 +8,7 @@ sidecar.istio.io/inject: "false"
 linkerd.io/inject: disabled
 {{- end -}}
 
-{{/* The pod of the startup check and of `helm test`. */}}
+{{/* The pod spec of the startup check and of `helm test`. */}}
 {{- define "pawl.checkPod" -}}
 serviceAccountName: {{ include "pawl.check" . }}
 automountServiceAccountToken: true

@@ -1,4 +1,4 @@
-{{/* Names of all objects begin with this. */}}
+{{/* The prefix of all object names. */}}
 {{- define "pawl.fullname" -}}
 {{- if .Values.fullnameOverride -}}
 {{- .Values.fullnameOverride | trunc 40 | trimSuffix "-" -}}
@@ -15,8 +15,9 @@
 {{- define "pawl.operator" -}}{{ include "pawl.fullname" . }}-operator{{- end -}}
 {{- define "pawl.webhook" -}}{{ include "pawl.fullname" . }}-webhook{{- end -}}
 {{- define "pawl.check" -}}{{ include "pawl.fullname" . }}-check{{- end -}}
-{{/* The API server calls webhooks in the order of their configurations' names. Ours goes first: service meshes read what it says of
-ports, and rewrite the probes of the containers that are there. */}}
+{{/* The API server calls webhooks in the order of their configurations' names. Pawl's must come
+first, because service meshes read its port annotations, and rewrite the probes only of containers
+that the pod already has. */}}
 {{- define "pawl.configuration" -}}00-{{ include "pawl.fullname" . }}-inject{{- end -}}
 
 {{- define "pawl.serviceAccount" -}}
@@ -27,12 +28,12 @@ ports, and rewrite the probes of the containers that are there. */}}
 {{- end -}}
 {{- end -}}
 
-{{/* The user that the operator is for the API server. */}}
+{{/* The operator's user name at the API server. */}}
 {{- define "pawl.user" -}}
 system:serviceaccount:{{ .Release.Namespace }}:{{ include "pawl.serviceAccount" . }}
 {{- end -}}
 
-{{/* Labels of every object. Call with (dict "root" $ "component" "operator"). */}}
+{{/* The labels of every object. Call with (dict "root" $ "component" "operator"). */}}
 {{- define "pawl.labels" -}}
 {{ include "pawl.selector" . }}
 app.kubernetes.io/version: {{ .root.Chart.AppVersion | quote }}
@@ -50,11 +51,11 @@ app.kubernetes.io/instance: {{ .root.Release.Name }}
 app.kubernetes.io/component: {{ .component }}
 {{- end -}}
 
-{{/* Call with (dict "root" $ "image" .Values.operator.image). */}}
+{{/* The full reference of an image. Call with (dict "root" $ "image" .Values.operator.image). */}}
 {{- define "pawl.image" -}}
 {{- $repository := .image.repository -}}
 {{- with .root.Values.global.imageRegistry -}}
-{{- /* The first part of a repository is a registry if it has a dot or a port. */ -}}
+{{- /* The first segment of a repository is a registry if it has a dot or a port. */ -}}
 {{- $repository = printf "%s/%s" (trimSuffix "/" .) (regexReplaceAll "^([^/]+[.:][^/]*|localhost)/" $repository "") -}}
 {{- end -}}
 {{- if .image.digest -}}
@@ -64,7 +65,7 @@ app.kubernetes.io/component: {{ .component }}
 {{- end -}}
 {{- end -}}
 
-{{/* "true" on OpenShift, else nothing. */}}
+{{/* Renders "true" on OpenShift, and nothing elsewhere. */}}
 {{- define "pawl.openshift" -}}
 {{- if eq (toString .Values.openshift) "true" -}}
 true
@@ -73,7 +74,8 @@ true
 {{- end -}}
 {{- end -}}
 
-{{/* Security context of the chart's pods. OpenShift refuses users and groups that it did not choose. */}}
+{{/* The security context of the chart's pods. OpenShift rejects user and group ids that it did not
+assign. */}}
 {{- define "pawl.podSecurityContext" -}}
 {{- $context := .Values.operator.podSecurityContext -}}
 {{- if include "pawl.openshift" . -}}
@@ -85,7 +87,8 @@ securityContext:
 {{- end -}}
 {{- end -}}
 
-{{/* "true" or nothing. Call with (dict "root" $ "enabled" .Values.… "kind" "ServiceMonitor"). */}}
+{{/* Renders "true" if a monitoring object should be created, and nothing otherwise.
+Call with (dict "root" $ "enabled" .Values.… "kind" "ServiceMonitor"). */}}
 {{- define "pawl.monitoring" -}}
 {{- if eq (toString .enabled) "true" -}}
 true
@@ -94,7 +97,8 @@ true
 {{- end -}}
 {{- end -}}
 
-{{/* "true" or nothing: whether the check may try to make a pod, in a namespace that the webhook serves. */}}
+{{/* Renders "true" if the webhook check can run, and nothing otherwise. The check must be allowed
+to try creating a pod in a namespace that the webhook serves. */}}
 {{- define "pawl.hasCheck" -}}
 {{- $isServed := or .Values.startupCheck.namespace (not .Values.webhook.namespaceSelector) -}}
 {{- if and .Values.rbac.create .Values.admissionPolicies.enabled $isServed -}}
@@ -102,7 +106,7 @@ true
 {{- end -}}
 {{- end -}}
 
-{{/* The namespace where the check tries that. */}}
+{{/* The namespace in which the webhook check tries to create a pod. */}}
 {{- define "pawl.checkNamespace" -}}
 {{- if .Values.startupCheck.namespace -}}
 {{- .Values.startupCheck.namespace -}}
@@ -113,7 +117,7 @@ true
 {{- end -}}
 {{- end -}}
 
-{{/* What cannot work is refused before anything is applied. */}}
+{{/* Rejects invalid combinations of values before anything is applied. */}}
 {{- define "pawl.validate" -}}
 {{- $certificates := .Values.webhook.certificates -}}
 {{- if and (eq $certificates.mode "secret") (not $certificates.secret.name) -}}

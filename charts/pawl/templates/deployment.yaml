@@ -63,7 +63,8 @@ spec:
             {{- end }}
             - {{ printf "--sidecar-resources=%s" (toJson .Values.sidecar.resources) | quote }}
             {{- $env := concat (list (dict "name" "PAWL_LOG_LEVEL" "value" .Values.sidecar.logLevel)) .Values.sidecar.extraEnv }}
-            {{- /* Kubernetes would replace $(NAME) here; $$ leaves that to the sidecar's container. */}}
+            {{- /* Escape $ as $$, so that Kubernetes expands $(NAME) in the sidecar's container and
+            not in this one. */}}
             - {{ printf "--sidecar-env=%s" (toJson $env | replace "$" "$$") | quote }}
             {{- if include "pawl.openshift" . }}
             - --sidecar-user=platform
