@@ -2,6 +2,7 @@
 //!
 //! * [`chart`]: the charts' values, generated documentation and rendered objects.
 //! * [`mod@conformance`]: the tests that every backend passes on a real server.
+//! * [`harness`]: calls a backend directly, for the conformance suite and the tests of each backend.
 //! * [`mod@nemesis`], [`history`]: workers under faults, and a check of what they observed.
 //! * [`http`], [`sidecar`]: sidecars as processes, and an HTTP client for them.
 //! * [`cluster`]: a one-node Kubernetes cluster on this machine.
@@ -20,6 +21,7 @@
 pub mod chart;
 pub mod cluster;
 pub mod conformance;
+pub mod harness;
 pub mod history;
 pub mod http;
 pub mod nemesis;

@@ -1,0 +1,47 @@
+//! The harness for tests that call a [`Backend`](pawl_lock::Backend) directly, without a sidecar
+//! process.
+//!
+//! The conformance suite and the tests of the individual backends share it. It has three parts:
+//!
+//! * [`acquire_request`] and its siblings build requests, and [`AcquireRequestExt`] adjusts them.
+//! * [`BackendHandle`] wraps a backend, runs its background task, records its events, and sends it
+//!   calls.
+//! * [`wait_for`] polls until a condition holds.
+//!
+//! ```ignore
+//! let a = BackendHandle::spawn(backend_a);
+//! let b = BackendHandle::spawn(backend_b);
+//!
+//! let hold = acquire_request("report").with_ttl(Duration::from_secs(5));
+//! let granted = a.expect_granted(&hold).await;
+//! b.expect_busy(&acquire_request("report")).await;
+//!
+//! a.expect_released(&hold, granted.token).await;
+//! b.expect_granted(&acquire_request("report")).await;
+//! ```
+//!
+//! Whatever is specific to one server, such as its configuration or raw access to its data, belongs
+//! in a `fixture.rs` beside that backend's tests.
+
+use std::time::Duration;
+
+pub use events::{is_wakeup, next_stream_event};
+pub use handle::{BackendHandle, assert_busy, assert_extended, expect_response};
+pub use poll::{Poller, wait_for};
+pub use requests::{
+    AcquireRequestExt, LONG_TTL, abandon_request, acquire_request, key, owner, queue_entry,
+    release_request, renew_request, ttl,
+};
+
+mod events;
+mod handle;
+mod poll;
+mod requests;
+
+/// How long a test waits for something that must happen. It is generous, so that tests pass on a
+/// busy machine.
+pub const TIMEOUT: Duration = Duration::from_secs(20);
+
+/// How long a single backend call or a single check of a [`Poller`] may take before the test fails
+/// as hung.
+const HANG_TIMEOUT: Duration = Duration::from_secs(40);
