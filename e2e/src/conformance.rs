@@ -1,27 +1,29 @@
-//! The conformance suite: tests of the requirements for a [`Backend`], on a real server with two or more sidecars.
+//! The conformance suite, which tests the requirements for a [`Backend`] on a real server with two
+//! or more sidecars.
 //!
-//! A backend's test file defines how its server is started, and [`conformance!`](macro@crate::conformance) creates one
-//! `#[test]` for each case, with the same name:
+//! A backend's test file defines how its server is started. From that,
+//! [`conformance!`](macro@crate::conformance) generates a `#[test]` for each case, named after the
+//! case:
 //!
 //! ```ignore
-//! fn start() -> Arc<dyn Server> { Arc::new(RedisFixture::start()) }
+//! fn start() -> Arc<dyn TestServer> { Arc::new(RedisFixture::start()) }
 //! pawl_e2e::conformance!(start);
 //! ```
 //!
-//! Cases with faults (a paused, killed or disconnected server) use their own server. The others share one in the test
-//! process, each with its own scope.
+//! Each case that injects faults (a paused, killed or disconnected server) starts a dedicated
+//! server. The other cases share one server per test process, and each of them uses its own scope.
 //!
-//! A case that does not apply to a backend, because of its [`BackendProfile`] or [`Traits`], is listed with the reason and
-//! shown as ignored:
+//! A case may not apply to a backend because of its [`BackendProfile`] or [`ServerCapabilities`].
+//! The test file lists such a case with the reason, and the test is reported as ignored:
 //!
 //! ```ignore
-//! pawl_e2e::conformance!(start, except "it has no queue": [queue::any_lets_newcomers_in]);
+//! pawl_e2e::conformance!(start, except "it has no queue": [queue::order_any_lets_newcomers_overtake]);
 //! ```
 //!
-//! A listed case that does apply fails the test `exceptions_do_not_apply`. A case that does not apply and is not listed
-//! fails by itself.
+//! If a listed case does apply, the test `exceptions_do_not_apply` fails. If an unlisted case does
+//! not apply, its own test fails.
 //!
-//! [`BackendProfile`]: pawl_lock::backend::Profile
+//! [`BackendProfile`]: pawl_lock::backend::BackendProfile
 
 use std::{
     panic::{AssertUnwindSafe, catch_unwind},
@@ -33,154 +35,168 @@ use futures::future::BoxFuture;
 use pawl_backends::Scope;
 use pawl_lock::Backend;
 
-pub use bed::{Bed, Sidecar};
+pub use context::CaseContext;
 
-mod bed;
 pub mod cases;
+mod context;
 pub mod history;
 
-/// A server under test.
-pub trait Server: Send + Sync + 'static {
-    /// The backend of a new sidecar on this server, in the same state as after the start of a process: it shares
-    /// nothing with the others. May be called from different runtimes.
+/// A server that the suite can connect backends to and inject faults into.
+pub trait TestServer: Send + Sync + 'static {
+    /// Creates the backend of a new sidecar. Like that of a freshly started process, it shares no
+    /// state with other backends. May be called from different runtimes.
     fn connect<'a>(&'a self, scope: &'a Scope) -> BoxFuture<'a, Arc<dyn Backend>>;
 
-    /// The properties that cases need, in addition to the profile.
-    fn traits(&self) -> Traits;
+    /// Returns what the cases need to know about the server, beyond the backend's profile.
+    fn capabilities(&self) -> ServerCapabilities;
 
-    /// Whether waiters and holders are notified. Otherwise they learn of changes when they ask.
-    fn notifies(&self) -> bool {
+    /// Returns whether the server notifies waiters and holders of changes. If not, they have to
+    /// poll.
+    fn sends_notifications(&self) -> bool {
         true
     }
 
-    /// Pauses the server's process (SIGSTOP). Called only if [`Traits::can_pause`].
+    /// Pauses the server's process (SIGSTOP). Called only if [`ServerCapabilities::can_pause`] is
+    /// set.
     fn pause(&self) {}
 
-    /// Resumes it (SIGCONT).
+    /// Resumes the server's process (SIGCONT).
     fn resume(&self) {}
 
-    /// Kills the server (SIGKILL) and restarts it on the same address. Returns when it answers. Called only if
-    /// [`Traits::can_restart`].
+    /// Kills the server (SIGKILL), restarts it on the same address, and waits until it responds.
+    /// Called only if [`ServerCapabilities::can_restart`] is set.
     fn restart(&self) -> BoxFuture<'_, ()> {
         Box::pin(async {})
     }
 
-    /// Closes all connections on the server's side. Called only if [`Traits::can_cut`].
-    fn cut(&self) -> BoxFuture<'_, ()> {
+    /// Closes all connections from the server's side. Called only if
+    /// [`ServerCapabilities::can_cut_connections`] is set.
+    fn cut_connections(&self) -> BoxFuture<'_, ()> {
         Box::pin(async {})
     }
 }
 
-/// Properties of a server.
+/// How a [`TestServer`] behaves, and which faults it supports.
 #[derive(Clone, Copy, Debug)]
-#[expect(clippy::struct_excessive_bools, reason = "the facts are independent")]
-pub struct Traits {
-    /// Whether a hold that is not renewed expires after its ttl while its sidecar runs. Otherwise it ends with the
-    /// sidecar.
+#[expect(
+    clippy::struct_excessive_bools,
+    reason = "the properties are independent"
+)]
+pub struct ServerCapabilities {
+    /// Whether a hold that is not renewed expires after its ttl even while its sidecar runs. If
+    /// not, the hold lasts as long as the sidecar.
     pub holds_expire: bool,
-    /// How long after the ttl a short hold may remain once its sidecar has ended (its backend was dropped).
-    pub death_seen_within: Duration,
-    /// Whether [`Server::pause`] works.
+    /// How long past its ttl a short hold may remain after its sidecar has died, that is, after its
+    /// backend was dropped.
+    pub max_expiry_delay: Duration,
+    /// Whether [`TestServer::pause`] is supported.
     pub can_pause: bool,
-    /// Whether [`Server::restart`] works.
+    /// Whether [`TestServer::restart`] is supported.
     pub can_restart: bool,
     /// Whether holds and queues survive a restart.
     pub survives_restart: bool,
-    /// Whether [`Server::cut`] works.
-    pub can_cut: bool,
+    /// Whether [`TestServer::cut_connections`] is supported.
+    pub can_cut_connections: bool,
 }
 
-/// The server of a test.
-pub enum Stage {
-    /// The server that all cases of this test process share.
-    Shared(&'static OnceLock<Arc<dyn Server>>),
-    /// A server for this test only.
-    Own,
+/// Whether a case shares its server with other cases.
+pub enum ServerSharing {
+    /// The case uses the server of the test process, which is started on first use.
+    Shared(&'static OnceLock<Arc<dyn TestServer>>),
+    /// The case starts a server of its own.
+    Dedicated,
 }
 
 /// Runs one case on a server.
 ///
 /// # Panics
 /// If the case fails.
-pub fn run<F>(stage: &Stage, start: fn() -> Arc<dyn Server>, case: F)
+pub fn run<F>(sharing: &ServerSharing, start: fn() -> Arc<dyn TestServer>, case: F)
 where
-    F: AsyncFnOnce(&Bed),
+    F: AsyncFnOnce(&CaseContext),
 {
-    let server = match *stage {
-        Stage::Shared(shared) => Arc::clone(shared.get_or_init(start)),
-        Stage::Own => start(),
+    let server = match *sharing {
+        ServerSharing::Shared(shared) => Arc::clone(shared.get_or_init(start)),
+        ServerSharing::Dedicated => start(),
     };
+
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
-        .expect("the runtime can be created");
+        .expect("a runtime can be created");
+
     runtime.block_on(async {
-        let bed = Bed::new(server);
-        tokio::time::timeout(Duration::from_mins(1), case(&bed))
+        let cx = CaseContext::new(server);
+        tokio::time::timeout(Duration::from_mins(1), case(&cx))
             .await
-            .expect("a case ends within a minute");
+            .expect("a case should finish within a minute");
     });
 }
 
-/// Checks that an ignored case does not apply for exactly the listed reason.
+/// Asserts that an ignored case skips itself with exactly the listed reason.
 ///
 /// # Panics
 /// If the case applies, or does not apply for another reason.
 pub fn assert_does_not_apply<F>(
     case: &str,
     reason: &str,
-    shared: &'static OnceLock<Arc<dyn Server>>,
-    start: fn() -> Arc<dyn Server>,
+    shared: &'static OnceLock<Arc<dyn TestServer>>,
+    start: fn() -> Arc<dyn TestServer>,
     run_case: F,
 ) where
-    F: AsyncFnOnce(&Bed),
+    F: AsyncFnOnce(&CaseContext),
 {
-    let ended = catch_unwind(AssertUnwindSafe(|| {
-        run(&Stage::Shared(shared), start, run_case);
+    let result = catch_unwind(AssertUnwindSafe(|| {
+        run(&ServerSharing::Shared(shared), start, run_case);
     }));
-    let why = ended
+    let skipped = result
         .err()
-        .and_then(|panic| panic.downcast::<bed::DoesNotApply>().ok());
+        .and_then(|panic| panic.downcast::<context::CaseSkipped>().ok());
+
     assert_eq!(
-        why.map(|why| why.0),
+        skipped.map(|skipped| skipped.reason),
         Some(reason),
-        "{case} is ignored for {reason:?}, and applies or does not for another reason"
+        "{case} is listed with the reason {reason:?}, but it applies or is skipped for another reason"
     );
 }
 
-/// Creates a `#[test]` for each case of the suite. The first argument is a `fn() -> Arc<dyn Server>`, followed by the
-/// exceptions.
+/// Generates a `#[test]` for each case of the suite.
+///
+/// The first argument is a `fn() -> Arc<dyn TestServer>`, and the exceptions follow it. To run only
+/// some cases, write `conformance!(@shared start; group::case, ...)` or
+/// `conformance!(@dedicated start; group::case, ...)`.
 #[macro_export]
 macro_rules! conformance {
-    ($start:path $(, except $why:literal: [$($group:ident::$case:ident),* $(,)?])* $(,)?) => {
+    ($start:path $(, except $reason:literal: [$($group:ident::$case:ident),* $(,)?])* $(,)?) => {
         #[test]
         fn exceptions_do_not_apply() {
             $($(
                 $crate::conformance::assert_does_not_apply(
-                    stringify!($case), $why, &SHARED, $start, $crate::conformance::cases::$group::$case,
+                    stringify!($case), $reason, &SHARED, $start, $crate::conformance::cases::$group::$case,
                 );
             )*)*
         }
 
-        $crate::conformance!(@with ($) $start; $([$why $($group $case)*])*; @@all);
+        $crate::conformance!(@with ($) $start; $([$reason $($group $case)*])*; @@all);
     };
-    // Defines `conformance_test!` for `$then`, which creates the test of a case and marks the exceptions as ignored.
-    // `$d` is a dollar sign.
-    (@with ($d:tt) $start:path; $([$why:literal $($group:ident $case:ident)*])*; $($then:tt)*) => {
+    // Defines the macro `conformance_test!`, then expands `$then`, which uses it. That macro
+    // generates the test of one case, and marks it as ignored if it is an exception. `$d` stands
+    // for a dollar sign, which a nested macro definition cannot write directly.
+    (@with ($d:tt) $start:path; $([$reason:literal $($group:ident $case:ident)*])*; $($then:tt)*) => {
         macro_rules! conformance_test {
             $($(
-                ($d stage:expr, $group $case) => {
+                ($d sharing:expr, $group $case) => {
                     #[test]
-                    #[ignore = $why]
+                    #[ignore = $reason]
                     fn $case() {
-                        $crate::conformance::run(&$d stage, $start, $crate::conformance::cases::$group::$case);
+                        $crate::conformance::run(&$d sharing, $start, $crate::conformance::cases::$group::$case);
                     }
                 };
             )*)*
-            ($d stage:expr, $d group:ident $d case:ident) => {
+            ($d sharing:expr, $d group:ident $d case:ident) => {
                 #[test]
                 fn $d case() {
-                    $crate::conformance::run(&$d stage, $start, $crate::conformance::cases::$d group::$d case);
+                    $crate::conformance::run(&$d sharing, $start, $crate::conformance::cases::$d group::$d case);
                 }
             };
         }
@@ -190,80 +206,80 @@ macro_rules! conformance {
     (@@all) => {
         $crate::conformance!(@@shared
             exclusion::exclusive_holds_exclude_each_other,
-            exclusion::shared_holds_share_and_exclude_exclusive,
-            exclusion::an_exclusive_hold_excludes_shared,
-            exclusion::keys_do_not_meet,
-            exclusion::scopes_do_not_meet_unless_they_mean_to,
+            exclusion::shared_holds_coexist_and_exclude_exclusive_ones,
+            exclusion::an_exclusive_hold_excludes_shared_ones,
+            exclusion::different_keys_are_independent,
+            exclusion::scopes_are_independent_unless_they_have_the_same_prefix,
             exclusion::every_allowed_key_can_be_locked,
             jobs::a_mark_outlasts_its_hold_and_plain_locks_ignore_it,
             jobs::only_the_holder_writes_a_mark,
-            jobs::a_mark_ends_after_its_time,
-            jobs::a_key_stays_closed_for_the_rest_of_its_min_hold,
-            expiry::a_hold_without_renewals_ends,
+            jobs::a_mark_expires,
+            jobs::a_key_stays_closed_for_its_remaining_min_hold,
+            expiry::a_hold_without_renewals_expires,
             expiry::renewal_extends_a_hold,
             expiry::a_lost_hold_is_never_renewed,
-            expiry::asking_again_extends_a_hold,
+            expiry::a_repeated_acquire_extends_a_hold,
             expiry::the_lock_delay_follows_a_loss,
             expiry::no_lock_delay_follows_a_release,
-            late::a_late_call_shortens_nothing,
-            tokens::asking_again_has_the_same_token,
-            tokens::tokens_climb_from_hold_to_hold,
-            tokens::tokens_climb_across_sidecars_and_expiry,
-            tokens::shared_tokens_are_unique_and_climb,
-            tokens::a_renewal_brings_a_new_token,
-            tries::a_hold_shows_whether_it_may_be_idle,
-            ending::release_by_another_id_does_nothing,
-            ending::a_second_release_finds_no_hold,
-            ending::release_takes_the_next_in_the_same_step,
-            ending::release_leaves_the_next_in_its_place,
-            ending::a_next_attempt_follows_even_a_lost_hold,
-            ending::abandon_of_an_unknown_attempt_settles,
-            ending::abandon_ends_a_hold,
-            ending::abandon_gives_up_a_place,
-            ending::no_call_takes_effect_after_a_settled_abandonment,
+            late_calls::a_late_call_does_not_shorten_a_hold,
+            tokens::a_repeated_acquire_returns_the_same_token,
+            tokens::tokens_increase_from_hold_to_hold,
+            tokens::tokens_increase_across_sidecars_and_expiry,
+            tokens::shared_tokens_are_unique_and_increase,
+            tokens::a_renewal_can_request_a_new_token,
+            try_locks::a_hold_shows_whether_it_may_be_idle,
+            release::release_with_another_id_does_nothing,
+            release::a_second_release_finds_no_hold,
+            release::release_grants_the_next_attempt_in_the_same_call,
+            release::release_queues_the_next_attempt_behind_older_waiters,
+            release::release_of_a_lost_hold_still_grants_the_next_attempt,
+            release::abandon_of_an_unknown_attempt_settles,
+            release::abandon_releases_a_hold,
+            release::abandon_removes_a_queue_entry,
+            release::no_call_takes_effect_after_an_abandon_has_settled,
             queue::fifo_serves_in_the_order_of_arrival,
-            queue::fifo_dates_places_back,
+            queue::fifo_backdates_queue_entries,
             queue::fifo_keeps_newcomers_behind_waiters,
-            queue::any_lets_newcomers_in,
-            queue::a_dead_place_does_not_block,
-            queue::a_try_gives_up_the_place,
+            queue::order_any_lets_newcomers_overtake,
+            queue::a_dead_waiter_does_not_block_the_queue,
+            queue::a_try_lock_removes_the_queue_entry,
             queue::shared_newcomers_do_not_starve_an_exclusive_waiter,
-            queue::shared_waiters_do_not_pass_an_exclusive_one,
-            queue::shared_heads_are_served_together,
-            events::a_waiter_is_notified_of_its_turn,
+            queue::shared_waiters_do_not_overtake_an_exclusive_one,
+            queue::shared_waiters_at_the_front_are_served_together,
+            events::a_release_wakes_the_first_waiter,
             events::shared_waiters_are_notified_together,
-            events::an_abandoned_place_passes_the_turn_on,
+            events::abandoning_the_first_waiter_wakes_the_second,
             events::a_holder_is_notified_of_a_waiter,
-            events::calls_tell_the_oldest_waiter,
-            reading::inspect_shows_holders_and_waiters,
-            reading::renewal_shows_the_new_owner,
-            reading::busy_shows_the_holder,
-            reading::a_fence_remembers_the_highest,
-            reading::a_fence_is_shared_by_all_sidecars,
-            reading::a_good_server_has_no_fatal_finding,
-            hammer::exclusive_holds_under_fire,
-            hammer::shared_and_exclusive_holds_under_fire,
-            hammer::waiters_under_fire_are_all_served,
+            events::responses_report_the_oldest_waiter,
+            inspection::inspect_shows_holders_and_waiters,
+            inspection::renewal_shows_the_new_owner,
+            inspection::busy_shows_the_holder,
+            inspection::a_fence_remembers_the_highest_token,
+            inspection::a_fence_is_shared_by_all_sidecars,
+            inspection::a_healthy_server_has_no_fatal_finding,
+            contention::exclusive_holds_under_load,
+            contention::shared_and_exclusive_holds_under_load,
+            contention::all_waiters_are_served_under_load,
         );
-        $crate::conformance!(@@own
-            faults::tokens_climb_across_a_restart,
-            faults::holds_and_a_restart,
+        $crate::conformance!(@@dedicated
+            faults::tokens_increase_across_a_restart,
+            faults::a_hold_survives_a_restart_or_is_reported_lost,
             faults::calls_work_again_after_a_pause,
-            faults::a_call_that_was_given_up_in_a_pause_never_holds,
-            faults::connections_cut_under_fire,
-            faults::hints_come_again_after_a_cut,
+            faults::a_call_cancelled_during_a_pause_never_holds,
+            faults::connections_cut_under_load,
+            faults::hints_resume_after_connections_are_cut,
         );
     };
     // A list of cases without exceptions.
-    (@$stage:ident $start:path; $($group:ident::$case:ident),* $(,)?) => {
-        $crate::conformance!(@with ($) $start; ; @@$stage $($group::$case,)*);
+    (@$sharing:ident $start:path; $($group:ident::$case:ident),* $(,)?) => {
+        $crate::conformance!(@with ($) $start; ; @@$sharing $($group::$case,)*);
     };
     (@@shared $($group:ident::$case:ident,)*) => {
-        static SHARED: std::sync::OnceLock<std::sync::Arc<dyn $crate::conformance::Server>> =
+        static SHARED: std::sync::OnceLock<std::sync::Arc<dyn $crate::conformance::TestServer>> =
             std::sync::OnceLock::new();
-        $(conformance_test!($crate::conformance::Stage::Shared(&SHARED), $group $case);)*
+        $(conformance_test!($crate::conformance::ServerSharing::Shared(&SHARED), $group $case);)*
     };
-    (@@own $($group:ident::$case:ident,)*) => {
-        $(conformance_test!($crate::conformance::Stage::Own, $group $case);)*
+    (@@dedicated $($group:ident::$case:ident,)*) => {
+        $(conformance_test!($crate::conformance::ServerSharing::Dedicated, $group $case);)*
     };
 }

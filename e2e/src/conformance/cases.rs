@@ -1,14 +1,14 @@
-//! The cases, one function each.
+//! The conformance cases, grouped by topic. Each public function is one case.
 
-pub mod ending;
+pub mod contention;
 pub mod events;
 pub mod exclusion;
 pub mod expiry;
 pub mod faults;
-pub mod hammer;
+pub mod inspection;
 pub mod jobs;
-pub mod late;
+pub mod late_calls;
 pub mod queue;
-pub mod reading;
+pub mod release;
 pub mod tokens;
-pub mod tries;
+pub mod try_locks;

@@ -1,44 +1,45 @@
-//! Checks when sidecars believed that they held a key.
+//! Checks the history of holds that sidecars observed.
 
 use pawl_lock::{BackendToken, lease::LockMode};
 use tokio::time::Instant;
 
-/// The interval in which a sidecar believed in its hold.
+/// The interval in which a sidecar considered itself the holder of a key.
 #[derive(Clone, Debug)]
-pub struct Belief {
-    /// The index of the key.
-    pub key: usize,
-    /// The mode.
+pub struct HoldInterval {
+    /// Identifies the key among those of the case.
+    pub key_index: usize,
+    /// Whether the hold was exclusive or shared.
     pub mode: LockMode,
-    /// Its token.
+    /// The token that the hold was granted with.
     pub token: BackendToken,
-    /// When the request was sent.
-    pub asked: Instant,
+    /// When the acquire was sent.
+    pub requested_at: Instant,
     /// When the grant arrived: the start of the interval.
-    pub granted: Instant,
-    /// When the release was sent, the loss was detected, or the deadline passed: the end of the interval.
-    pub ended: Instant,
+    pub granted_at: Instant,
+    /// When the release was sent, the loss was detected, or the deadline passed: the end of the
+    /// interval.
+    pub ended_at: Instant,
 }
 
-/// The reason why a history is invalid.
+/// The invariant that a history violates.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Fault {
-    /// Two holds that exclude each other overlapped.
-    TwoBelievers(BackendToken, BackendToken),
+pub enum HistoryViolation {
+    /// Two holds with incompatible modes overlapped.
+    OverlappingHolds(BackendToken, BackendToken),
     /// Two grants had the same token.
-    SameToken(BackendToken),
-    /// A grant has a smaller token than one that was answered before its request.
-    TokenFell(BackendToken, BackendToken),
+    DuplicateToken(BackendToken),
+    /// The first token was granted before the second, smaller one was requested.
+    DecreasingToken(BackendToken, BackendToken),
 }
 
 /// Checks each pair of intervals of the same key.
 ///
 /// # Errors
-/// The first fault.
-pub fn check(beliefs: &[Belief]) -> Result<(), Fault> {
-    for (index, a) in beliefs.iter().enumerate() {
-        for b in &beliefs[..index] {
-            if a.key == b.key {
+/// Returns the first violation that it finds.
+pub fn check_history(history: &[HoldInterval]) -> Result<(), HistoryViolation> {
+    for (index, a) in history.iter().enumerate() {
+        for b in &history[..index] {
+            if a.key_index == b.key_index {
                 check_pair(a, b)?;
             }
         }
@@ -46,17 +47,22 @@ pub fn check(beliefs: &[Belief]) -> Result<(), Fault> {
     Ok(())
 }
 
-fn check_pair(a: &Belief, b: &Belief) -> Result<(), Fault> {
+fn check_pair(a: &HoldInterval, b: &HoldInterval) -> Result<(), HistoryViolation> {
     if a.token == b.token {
-        return Err(Fault::SameToken(a.token));
+        return Err(HistoryViolation::DuplicateToken(a.token));
     }
-    let (first, later) = if a.token < b.token { (a, b) } else { (b, a) };
-    if first.asked > later.granted {
-        return Err(Fault::TokenFell(later.token, first.token));
+
+    let (lower, higher) = if a.token < b.token { (a, b) } else { (b, a) };
+    if lower.requested_at > higher.granted_at {
+        return Err(HistoryViolation::DecreasingToken(higher.token, lower.token));
     }
-    let overlap = a.granted < b.ended && b.granted < a.ended;
+
+    let overlap = a.granted_at < b.ended_at && b.granted_at < a.ended_at;
     if overlap && !a.mode.is_compatible(b.mode) {
-        return Err(Fault::TwoBelievers(first.token, later.token));
+        return Err(HistoryViolation::OverlappingHolds(
+            lower.token,
+            higher.token,
+        ));
     }
     Ok(())
 }
@@ -67,64 +73,80 @@ mod tests {
 
     use super::*;
 
-    fn beliefs(rows: &[(LockMode, u64, [u64; 3])]) -> Vec<Belief> {
+    /// Builds a history from rows of mode, token, and the milliseconds of request, grant and end.
+    fn build_history(rows: &[(LockMode, u64, [u64; 3])]) -> Vec<HoldInterval> {
         let zero = Instant::now();
         let at = |millis| zero + Duration::from_millis(millis);
         rows.iter()
-            .map(|(mode, token, [asked, granted, ended])| Belief {
-                key: 0,
-                mode: *mode,
-                token: token_of(*token),
-                asked: at(*asked),
-                granted: at(*granted),
-                ended: at(*ended),
-            })
+            .map(
+                |(mode, token, [requested_at, granted_at, ended_at])| HoldInterval {
+                    key_index: 0,
+                    mode: *mode,
+                    token: backend_token(*token),
+                    requested_at: at(*requested_at),
+                    granted_at: at(*granted_at),
+                    ended_at: at(*ended_at),
+                },
+            )
             .collect()
     }
 
-    fn token_of(token: u64) -> BackendToken {
+    fn backend_token(token: u64) -> BackendToken {
         BackendToken::try_new(token).unwrap()
     }
 
     #[test]
     fn valid_histories_pass() {
-        let (x, s) = (LockMode::Exclusive, LockMode::Shared);
-        let one_after_another = beliefs(&[(x, 1, [0, 1, 5]), (x, 2, [2, 5, 9]), (x, 7, [9, 9, 9])]);
-        assert_eq!(check(&one_after_another), Ok(()));
-        let shared = beliefs(&[(s, 1, [0, 1, 9]), (s, 2, [2, 3, 9]), (x, 3, [4, 9, 10])]);
-        assert_eq!(check(&shared), Ok(()));
-        let mut two_keys = beliefs(&[(x, 1, [0, 1, 5]), (x, 1, [0, 1, 5])]);
-        two_keys[1].key = 1;
-        assert_eq!(check(&two_keys), Ok(()));
+        let exclusive = LockMode::Exclusive;
+        let shared = LockMode::Shared;
+        let one_after_another = build_history(&[
+            (exclusive, 1, [0, 1, 5]),
+            (exclusive, 2, [2, 5, 9]),
+            (exclusive, 7, [9, 9, 9]),
+        ]);
+        assert_eq!(check_history(&one_after_another), Ok(()));
+
+        let overlapping_shared = build_history(&[
+            (shared, 1, [0, 1, 9]),
+            (shared, 2, [2, 3, 9]),
+            (exclusive, 3, [4, 9, 10]),
+        ]);
+        assert_eq!(check_history(&overlapping_shared), Ok(()));
+
+        let mut two_keys = build_history(&[(exclusive, 1, [0, 1, 5]), (exclusive, 1, [0, 1, 5])]);
+        two_keys[1].key_index = 1;
+        assert_eq!(check_history(&two_keys), Ok(()));
     }
 
     #[test]
     fn invalid_histories_fail() {
-        let (x, s) = (LockMode::Exclusive, LockMode::Shared);
-        let (one, two) = (token_of(1), token_of(2));
-        for (history, fault) in [
+        let exclusive = LockMode::Exclusive;
+        let shared = LockMode::Shared;
+        let one = backend_token(1);
+        let two = backend_token(2);
+        for (history, violation) in [
             (
-                beliefs(&[(x, 1, [0, 1, 5]), (x, 2, [2, 4, 9])]),
-                Fault::TwoBelievers(one, two),
+                build_history(&[(exclusive, 1, [0, 1, 5]), (exclusive, 2, [2, 4, 9])]),
+                HistoryViolation::OverlappingHolds(one, two),
             ),
             (
-                beliefs(&[(s, 1, [0, 1, 5]), (x, 2, [2, 4, 9])]),
-                Fault::TwoBelievers(one, two),
+                build_history(&[(shared, 1, [0, 1, 5]), (exclusive, 2, [2, 4, 9])]),
+                HistoryViolation::OverlappingHolds(one, two),
             ),
             (
-                beliefs(&[(x, 1, [0, 1, 5]), (x, 1, [6, 7, 9])]),
-                Fault::SameToken(one),
+                build_history(&[(exclusive, 1, [0, 1, 5]), (exclusive, 1, [6, 7, 9])]),
+                HistoryViolation::DuplicateToken(one),
             ),
             (
-                beliefs(&[(x, 2, [0, 1, 5]), (x, 1, [6, 7, 9])]),
-                Fault::TokenFell(two, one),
+                build_history(&[(exclusive, 2, [0, 1, 5]), (exclusive, 1, [6, 7, 9])]),
+                HistoryViolation::DecreasingToken(two, one),
             ),
             (
-                beliefs(&[(s, 2, [0, 1, 5]), (s, 1, [2, 3, 9])]),
-                Fault::TokenFell(two, one),
+                build_history(&[(shared, 2, [0, 1, 5]), (shared, 1, [2, 3, 9])]),
+                HistoryViolation::DecreasingToken(two, one),
             ),
         ] {
-            assert_eq!(check(&history), Err(fault));
+            assert_eq!(check_history(&history), Err(violation));
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Tests of what is specific to one backend or its server, beyond the conformance suite.
+//! Tests that are specific to one backend or its server, in addition to the conformance suite.
 
 mod bucket;
 mod clocks;

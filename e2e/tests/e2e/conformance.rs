@@ -1,4 +1,4 @@
-//! The conformance suite, see [`mod@pawl_e2e::conformance`], on each backend.
+//! Runs the [conformance suite](mod@pawl_e2e::conformance) on each backend.
 
 mod bucket;
 mod etcd;

@@ -1,4 +1,4 @@
-//! Events that sidecars receive.
+//! The events that a backend sends to its sidecar.
 
 use std::time::Duration;
 
@@ -7,173 +7,184 @@ use pawl_lock::{
     backend::{AcquireRequest, AcquireResponse, BackendEvent, RemoteWaiter, RenewResponse},
     lease::LockMode,
 };
+use tokio::time::Instant;
 
-use tokio::time::{Instant, sleep};
-
-use crate::conformance::{
-    Bed, Sidecar,
-    bed::{PATIENCE, is_turn, needs_queue, waits},
+use crate::{
+    conformance::{CaseContext, context::require_queue},
+    harness::{AcquireRequestExt as _, BackendHandle, TIMEOUT, is_wakeup, queue_entry, wait_for},
 };
 
-/// The content of a `Wanted` event for `key`.
-fn wanted(event: &BackendEvent, key: &Key) -> Option<RemoteWaiter> {
+/// Returns the waiter that the event reports, if it is a `Wanted` event for `key`.
+fn remote_waiter(event: &BackendEvent, key: &Key) -> Option<RemoteWaiter> {
     match event {
         BackendEvent::Wanted {
-            key: of, wanted, ..
-        } if of == key => Some(*wanted),
+            key: wanted_key,
+            wanted,
+            ..
+        } if wanted_key == key => Some(*wanted),
         _ => None,
     }
 }
 
 /// A release notifies the first waiter.
-pub async fn a_waiter_is_notified_of_its_turn(bed: &Bed) {
-    let [a, b] = bed.hearing_sidecars().await;
-    let (key, hold, token) = bed.held_by(&a).await;
-    let waiting = bed.waiter(&key, &b.profile(), Duration::ZERO);
-    b.refused(&waiting).await;
+pub async fn a_release_wakes_the_first_waiter(cx: &CaseContext) {
+    let [a, b] = cx.subscribed_sidecars().await;
+    let (key, hold, token) = cx.hold_new_key(&a).await;
+    let waiting = cx.waiter(&key, &b.profile(), Duration::ZERO);
+    b.expect_busy(&waiting).await;
     assert!(
-        !b.hears(Duration::from_millis(50), |event| is_turn(event, &key))
+        !b.receives_event(Duration::from_millis(50), |event| is_wakeup(event, &key))
             .await,
-        "it is not its turn while the key is held"
+        "the waiter was woken while the key was still held"
     );
-    a.release(&hold, token).await;
-    assert!(
-        b.hears(PATIENCE, |event| is_turn(event, &key)).await,
-        "it was not told"
-    );
-    let told = b.granted(&key);
-    let taken = b.take(&waiting).await;
-    if let Some(told) = told {
-        // The release had granted the key to the place.
-        assert_eq!((told.0, told.1.token), (waiting.hold, taken.token));
+
+    a.expect_released(&hold, token).await;
+    b.expect_event(|event| is_wakeup(event, &key)).await;
+
+    let handover = b.events().into_iter().find_map(|event| match event {
+        BackendEvent::Granted {
+            key: granted_key,
+            hold,
+            granted,
+            ..
+        } if granted_key == key => Some((hold, granted.token)),
+        _ => None,
+    });
+    let granted = b.expect_granted(&waiting).await;
+    if let Some(handover) = handover {
+        // The release has already granted the key to the queue entry.
+        assert_eq!(handover, (waiting.hold, granted.token));
     }
-    b.release(&waiting, taken.token).await;
+    b.expect_released(&waiting, granted.token).await;
+
     if a.profile().has_queue {
         for _ in 0..20 {
-            passes_the_turn_on(bed, &a, &b).await;
+            assert_tied_waiter_is_woken(cx, &a, &b).await;
         }
     }
 }
 
-/// The holder's sidecar requests the key again with its release, for a caller that arrived at the same time as the waiter. Their
-/// order may depend on their ids.
-async fn passes_the_turn_on(bed: &Bed, a: &Sidecar, b: &Sidecar) {
-    let (key, hold, token) = bed.held_by(a).await;
-    let (arrived, age) = (Instant::now(), Duration::from_secs(1));
+/// Asserts that the waiter at `b` is woken when it ties with the next attempt in `a`'s release.
+/// Both callers arrived at the same time, so their order may depend on their ids.
+async fn assert_tied_waiter_is_woken(cx: &CaseContext, a: &BackendHandle, b: &BackendHandle) {
+    let (key, hold, token) = cx.hold_new_key(a).await;
+    let arrived = Instant::now();
+    let age = Duration::from_secs(1);
     // The waiter has the larger id.
-    let next = bed.attempt(&key, &a.profile());
-    let waiting = bed.waiter(&key, &b.profile(), age);
-    b.refused(&waiting).await;
+    let next = cx.attempt(&key, &a.profile());
+    let waiting = cx.waiter(&key, &b.profile(), age);
+    b.expect_busy(&waiting).await;
+
     let next = AcquireRequest {
-        queue_entry: waits(age + arrived.elapsed()),
+        queue_entry: Some(queue_entry(age + arrived.elapsed())),
         ..next
     };
-    let released = a.let_go(&hold, token, Some(next.clone())).await;
+    let released = a.release_with_next(&hold, token, next.clone()).await;
     if let Some(AcquireResponse::Granted(granted)) = released.next {
-        a.release(&next, granted.token).await;
+        a.expect_released(&next, granted.token).await;
     }
-    assert!(
-        b.hears(PATIENCE, |event| is_turn(event, &key)).await,
-        "it was not told"
-    );
-    let taken = b.take(&waiting).await;
-    b.release(&waiting, taken.token).await;
+
+    b.expect_event(|event| is_wakeup(event, &key)).await;
+    let granted = b.expect_granted(&waiting).await;
+    b.expect_released(&waiting, granted.token).await;
 }
 
 /// A release notifies all shared waiters at the front of the queue.
-pub async fn shared_waiters_are_notified_together(bed: &Bed) {
-    let [a, b, c] = bed.hearing_sidecars().await;
-    let (key, hold, token) = bed.held_by(&a).await;
-    let waiting = || AcquireRequest {
-        mode: LockMode::Shared,
-        queue_entry: waits(Duration::ZERO),
-        ..bed.attempt(&key, &a.profile())
+pub async fn shared_waiters_are_notified_together(cx: &CaseContext) {
+    let [a, b, c] = cx.subscribed_sidecars().await;
+    let (key, hold, token) = cx.hold_new_key(&a).await;
+
+    let waiting = || {
+        cx.attempt(&key, &a.profile())
+            .with_mode(LockMode::Shared)
+            .queued()
     };
-    b.refused(&waiting()).await;
-    c.refused(&waiting()).await;
-    a.release(&hold, token).await;
+    b.expect_busy(&waiting()).await;
+    c.expect_busy(&waiting()).await;
+
+    a.expect_released(&hold, token).await;
     for sidecar in [&b, &c] {
-        assert!(
-            sidecar.hears(PATIENCE, |event| is_turn(event, &key)).await,
-            "it was not told"
-        );
+        sidecar.expect_event(|event| is_wakeup(event, &key)).await;
     }
 }
 
-/// When the first waiter leaves while the key is free, the next one is notified.
-pub async fn an_abandoned_place_passes_the_turn_on(bed: &Bed) {
-    let [a, b, c] = bed.hearing_sidecars().await;
-    needs_queue(&a.profile());
-    let (key, hold, token) = bed.held_by(&a).await;
-    let waiting = |age| bed.waiter(&key, &a.profile(), Duration::from_millis(age));
-    let (head, second) = (waiting(500), waiting(0));
-    b.refused(&head).await;
-    c.refused(&second).await;
-    a.release(&hold, token).await;
+/// If the first waiter leaves while the key is free, the second waiter is woken.
+pub async fn abandoning_the_first_waiter_wakes_the_second(cx: &CaseContext) {
+    let [a, b, c] = cx.subscribed_sidecars().await;
+    require_queue(&a.profile());
+
+    let (key, hold, token) = cx.hold_new_key(&a).await;
+    let waiting = |age| cx.waiter(&key, &a.profile(), Duration::from_millis(age));
+    let first = waiting(500);
+    let second = waiting(0);
+    b.expect_busy(&first).await;
+    c.expect_busy(&second).await;
+
+    a.expect_released(&hold, token).await;
     assert!(
-        b.hears(PATIENCE, |event| is_turn(event, &key)).await,
-        "the head was not told"
+        b.receives_event(TIMEOUT, |event| is_wakeup(event, &key))
+            .await,
+        "the first waiter was not woken"
     );
-    b.abandon(&head).await;
+
+    b.abandon_until_settled(&first).await;
     assert!(
-        c.hears(PATIENCE, |event| is_turn(event, &key)).await,
-        "the second was not told"
+        c.receives_event(TIMEOUT, |event| is_wakeup(event, &key))
+            .await,
+        "the second waiter was not woken"
     );
-    c.take(&second).await;
+    c.expect_granted(&second).await;
 }
 
-/// The holder is notified of a waiter of another sidecar, with its mode and age.
-pub async fn a_holder_is_notified_of_a_waiter(bed: &Bed) {
-    let [a, b] = bed.hearing_sidecars().await;
-    for (held, wants) in [
+/// The holder is notified of a waiter at another sidecar, including its mode and age.
+pub async fn a_holder_is_notified_of_a_waiter(cx: &CaseContext) {
+    let [a, b] = cx.subscribed_sidecars().await;
+    for (held_mode, wanted_mode) in [
         (LockMode::Exclusive, LockMode::Exclusive),
         (LockMode::Exclusive, LockMode::Shared),
         (LockMode::Shared, LockMode::Exclusive),
     ] {
-        let key = bed.key();
-        let hold = AcquireRequest {
-            mode: held,
-            ..bed.attempt(&key, &a.profile())
-        };
-        a.take(&hold).await;
-        b.refused(&bed.attempt(&key, &b.profile())).await;
+        let key = cx.new_key();
+        let hold = cx.attempt(&key, &a.profile()).with_mode(held_mode);
+        a.expect_granted(&hold).await;
+
+        b.expect_busy(&cx.attempt(&key, &b.profile())).await;
+        let is_wanted = |event: &BackendEvent| remote_waiter(event, &key).is_some();
         assert!(
-            !a.hears(Duration::from_millis(50), |event| wanted(event, &key)
-                .is_some())
-                .await,
-            "one that does not wait wants nothing"
+            !a.receives_event(Duration::from_millis(50), is_wanted).await,
+            "a try-lock was reported as a waiter"
         );
-        let waiting = AcquireRequest {
-            mode: wants,
-            queue_entry: waits(Duration::from_secs(3)),
-            ..bed.attempt(&key, &b.profile())
-        };
-        b.refused(&waiting).await;
-        let is_it = |event: &BackendEvent| {
-            wanted(event, &key).is_some_and(|wanted| {
-                wanted.mode == wants && wanted.age >= Duration::from_millis(2_900)
+
+        let waiting = cx
+            .attempt(&key, &b.profile())
+            .with_mode(wanted_mode)
+            .queued_with_age(Duration::from_secs(3));
+        b.expect_busy(&waiting).await;
+        let reports_waiter = |event: &BackendEvent| {
+            remote_waiter(event, &key).is_some_and(|wanted| {
+                wanted.mode == wanted_mode && wanted.age >= Duration::from_millis(2_900)
             })
         };
         assert!(
-            a.hears(PATIENCE, is_it).await,
-            "{held} was not told that {wants} is wanted"
+            a.receives_event(TIMEOUT, reports_waiter).await,
+            "the {held_mode} holder was not notified of the {wanted_mode} waiter"
         );
     }
 }
 
 /// Grants and renewals report the oldest waiter that they block, in case the event was lost.
-pub async fn calls_tell_the_oldest_waiter(bed: &Bed) {
-    let [a, b, c] = bed.sidecars().await;
+pub async fn responses_report_the_oldest_waiter(cx: &CaseContext) {
+    let [a, b, c] = cx.sidecars().await;
     let profile = a.profile();
-    needs_queue(&profile);
-    let key = bed.key();
-    // Without notifications, a sidecar reads a held record once in two thirds of the ttl.
-    let hold = AcquireRequest {
-        ttl: crate::conformance::bed::ttl(PATIENCE),
-        ..bed.attempt(&key, &profile)
-    };
-    let granted = a.take(&hold).await;
+    require_queue(&profile);
+
+    let key = cx.new_key();
+    // Without notifications, a sidecar rereads the record of a held key only every two thirds of
+    // the ttl.
+    let hold = cx.attempt(&key, &profile).with_ttl(Duration::from_secs(10));
+    let granted = a.expect_granted(&hold).await;
     assert_eq!(granted.wanted, None);
+
     let renewed = a.renew(&hold, granted.token).await;
     assert!(
         matches!(
@@ -186,38 +197,40 @@ pub async fn calls_tell_the_oldest_waiter(bed: &Bed) {
         ),
         "{renewed:?}"
     );
-    let waiting = |mode, seconds| AcquireRequest {
-        mode,
-        queue_entry: waits(Duration::from_secs(seconds)),
-        ..bed.attempt(&key, &profile)
+
+    let waiting = |mode, seconds| {
+        cx.attempt(&key, &profile)
+            .with_mode(mode)
+            .queued_with_age(Duration::from_secs(seconds))
     };
-    let (older, younger) = (
-        waiting(LockMode::Shared, 40),
-        waiting(LockMode::Exclusive, 10),
-    );
-    b.refused(&older).await;
-    c.refused(&younger).await;
-    let check = |wanted: Option<RemoteWaiter>, mode, seconds| {
-        let wanted = wanted.expect("somebody waits");
+    let older = waiting(LockMode::Shared, 40);
+    let younger = waiting(LockMode::Exclusive, 10);
+    b.expect_busy(&older).await;
+    c.expect_busy(&younger).await;
+
+    let assert_waiter = |wanted: Option<RemoteWaiter>, mode, seconds| {
+        let wanted = wanted.expect("a waiter should be reported");
         assert_eq!(wanted.mode, mode);
         // The sidecars read their wall clocks in milliseconds, at different times.
         let age = wanted.age + Duration::from_millis(100);
         assert!(age >= Duration::from_secs(seconds), "{wanted:?}");
     };
-    // The sidecar may still be about to receive the change of the record.
-    let start = Instant::now();
-    let wanted = loop {
-        let RenewResponse::Extended { wanted, .. } = a.renew(&hold, granted.token).await else {
-            panic!("it is held");
-        };
-        if wanted.is_some() || start.elapsed() > PATIENCE {
-            break wanted;
-        }
-        sleep(Duration::from_millis(20)).await;
-    };
-    check(wanted, LockMode::Shared, 40);
-    check(a.take(&hold).await.wanted, LockMode::Shared, 40);
+
+    // The notification that the record has changed may still be on its way to the sidecar.
+    let wanted = wait_for("a renewal to report a waiter")
+        .until_ok(async || match a.renew(&hold, granted.token).await {
+            RenewResponse::Extended { wanted, .. } => wanted.ok_or("no waiter"),
+            RenewResponse::NotOwner => panic!("the hold was lost"),
+        })
+        .await;
+    assert_waiter(Some(wanted), LockMode::Shared, 40);
+    assert_waiter(a.expect_granted(&hold).await.wanted, LockMode::Shared, 40);
+
     // The next hold is shared and blocks only the exclusive waiter.
-    a.release(&hold, granted.token).await;
-    check(b.take(&older).await.wanted, LockMode::Exclusive, 10);
+    a.expect_released(&hold, granted.token).await;
+    assert_waiter(
+        b.expect_granted(&older).await.wanted,
+        LockMode::Exclusive,
+        10,
+    );
 }

@@ -1,101 +1,114 @@
-//! Which holds exclude each other.
+//! Mutual exclusion between holds, by mode, key and scope.
 
 use pawl_backends::Scope;
-use pawl_lock::{Key, backend::AcquireRequest, lease::LockMode};
+use pawl_lock::{Key, lease::LockMode};
 
-use crate::conformance::Bed;
+use crate::{conformance::CaseContext, harness::AcquireRequestExt as _};
 
-/// While one attempt holds the key, others are refused, on the same sidecar and on another.
-pub async fn exclusive_holds_exclude_each_other(bed: &Bed) {
-    let [a, b] = bed.sidecars().await;
-    let (key, first, token) = bed.held_by(&a).await;
-    a.refused(&bed.attempt(&key, &a.profile())).await;
-    b.refused(&bed.attempt(&key, &b.profile())).await;
-    a.release(&first, token).await;
-    let second = bed.attempt(&key, &b.profile());
-    let token = b.take(&second).await.token;
-    a.refused(&bed.attempt(&key, &a.profile())).await;
-    b.release(&second, token).await;
+/// While one attempt holds the key, it is busy for other attempts of the same sidecar and of
+/// another one.
+pub async fn exclusive_holds_exclude_each_other(cx: &CaseContext) {
+    let [a, b] = cx.sidecars().await;
+    let (key, first, token) = cx.hold_new_key(&a).await;
+    a.expect_busy(&cx.attempt(&key, &a.profile())).await;
+    b.expect_busy(&cx.attempt(&key, &b.profile())).await;
+
+    a.expect_released(&first, token).await;
+    let second = cx.attempt(&key, &b.profile());
+    let token = b.expect_granted(&second).await.token;
+    a.expect_busy(&cx.attempt(&key, &a.profile())).await;
+    b.expect_released(&second, token).await;
 }
 
-/// Any number of shared holds may exist, and an exclusive one only after the last of them.
-pub async fn shared_holds_share_and_exclude_exclusive(bed: &Bed) {
-    let [a, b] = bed.sidecars().await;
-    let key = bed.key();
-    let shared = || AcquireRequest {
-        mode: LockMode::Shared,
-        ..bed.attempt(&key, &a.profile())
-    };
+/// Any number of shared holds can coexist. An exclusive hold is granted only after the last of them
+/// is released.
+pub async fn shared_holds_coexist_and_exclude_exclusive_ones(cx: &CaseContext) {
+    let [a, b] = cx.sidecars().await;
+    let key = cx.new_key();
+    let shared = || cx.attempt(&key, &a.profile()).with_mode(LockMode::Shared);
     let holds = [shared(), shared(), shared()];
     let tokens = [
-        a.take(&holds[0]).await.token,
-        b.take(&holds[1]).await.token,
-        b.take(&holds[2]).await.token,
+        a.expect_granted(&holds[0]).await.token,
+        b.expect_granted(&holds[1]).await.token,
+        b.expect_granted(&holds[2]).await.token,
     ];
+
     for (index, sidecar) in [&a, &b, &a].into_iter().enumerate() {
-        let exclusive = bed.attempt(&key, &a.profile());
-        sidecar.refused(&exclusive).await;
+        let exclusive = cx.attempt(&key, &a.profile());
+        sidecar.expect_busy(&exclusive).await;
         let owner = if index == 0 { &a } else { &b };
-        owner.release(&holds[index], tokens[index]).await;
+        owner.expect_released(&holds[index], tokens[index]).await;
     }
-    b.take(&bed.attempt(&key, &b.profile())).await;
+
+    b.expect_granted(&cx.attempt(&key, &b.profile())).await;
 }
 
-/// An exclusive hold excludes shared ones.
-pub async fn an_exclusive_hold_excludes_shared(bed: &Bed) {
-    let [a, b] = bed.sidecars().await;
-    let (key, exclusive, token) = bed.held_by(&a).await;
-    let shared = AcquireRequest {
-        mode: LockMode::Shared,
-        ..bed.attempt(&key, &b.profile())
-    };
-    b.refused(&shared).await;
-    a.refused(&shared).await;
-    a.release(&exclusive, token).await;
-    b.take(&shared).await;
+/// While a key is held exclusively, it is busy for shared attempts of any sidecar.
+pub async fn an_exclusive_hold_excludes_shared_ones(cx: &CaseContext) {
+    let [a, b] = cx.sidecars().await;
+    let (key, exclusive, token) = cx.hold_new_key(&a).await;
+    let shared = cx.attempt(&key, &b.profile()).with_mode(LockMode::Shared);
+
+    b.expect_busy(&shared).await;
+    a.expect_busy(&shared).await;
+
+    a.expect_released(&exclusive, token).await;
+    b.expect_granted(&shared).await;
 }
 
 /// A hundred keys are held at once without conflicts.
-pub async fn keys_do_not_meet(bed: &Bed) {
-    let [a, b] = bed.sidecars().await;
+pub async fn different_keys_are_independent(cx: &CaseContext) {
+    let [a, b] = cx.sidecars().await;
     let mut holds = Vec::new();
     for _ in 0..100 {
-        let hold = bed.attempt(&bed.key(), &a.profile());
-        let token = a.take(&hold).await.token;
+        let hold = cx.attempt(&cx.new_key(), &a.profile());
+        let token = a.expect_granted(&hold).await.token;
         holds.push((hold, token));
     }
+
     for (hold, token) in &holds {
-        b.refused(&bed.attempt(&hold.key, &b.profile())).await;
-        a.release(hold, *token).await;
-        b.take(&bed.attempt(&hold.key, &b.profile())).await;
+        b.expect_busy(&cx.attempt(&hold.key, &b.profile())).await;
+        a.expect_released(hold, *token).await;
+        b.expect_granted(&cx.attempt(&hold.key, &b.profile())).await;
     }
 }
 
-/// The same key in different scopes is two locks, and in the same scope one.
-pub async fn scopes_do_not_meet_unless_they_mean_to(bed: &Bed) {
-    let prefix = bed.scope().as_str().replace('/', "-");
-    let meeting = Scope::with_prefix(&prefix).expect("a valid prefix");
-    let apart = Scope::with_prefix(&format!("{prefix}/key")).expect("a valid prefix");
+/// A key names different locks in different scopes, and the same lock in scopes with the same
+/// prefix.
+pub async fn scopes_are_independent_unless_they_have_the_same_prefix(cx: &CaseContext) {
+    let prefix = cx.scope().as_str().replace('/', "-");
+    let common_scope = Scope::with_prefix(&prefix).expect("a valid prefix");
+    let nested_scope = Scope::with_prefix(&format!("{prefix}/key")).expect("a valid prefix");
     let key = Key::try_new("key/a").expect("a valid key");
-    let tail = Key::try_new("a").expect("a valid key");
-    let own = bed.sidecar().await;
-    let [one, other] = [
-        bed.sidecar_in(&meeting).await,
-        bed.sidecar_in(&meeting).await,
-    ];
-    let third = bed.sidecar_in(&apart).await;
-    own.take(&bed.attempt(&key, &own.profile())).await;
-    one.take(&bed.attempt(&key, &one.profile())).await;
-    third.take(&bed.attempt(&key, &third.profile())).await;
-    third.take(&bed.attempt(&tail, &third.profile())).await;
-    other.refused(&bed.attempt(&key, &other.profile())).await;
+    let key_suffix = Key::try_new("a").expect("a valid key");
+
+    let in_case_scope = cx.sidecar().await;
+    let first = cx.sidecar_in(&common_scope).await;
+    let second = cx.sidecar_in(&common_scope).await;
+    let in_nested_scope = cx.sidecar_in(&nested_scope).await;
+
+    in_case_scope
+        .expect_granted(&cx.attempt(&key, &in_case_scope.profile()))
+        .await;
+    first
+        .expect_granted(&cx.attempt(&key, &first.profile()))
+        .await;
+    in_nested_scope
+        .expect_granted(&cx.attempt(&key, &in_nested_scope.profile()))
+        .await;
+    in_nested_scope
+        .expect_granted(&cx.attempt(&key_suffix, &in_nested_scope.profile()))
+        .await;
+    second
+        .expect_busy(&cx.attempt(&key, &second.profile()))
+        .await;
 }
 
-/// Keys of minimum and maximum length, and keys that an escape, a separator, a pattern or a collation could confuse,
-/// are separate locks.
-pub async fn every_allowed_key_can_be_locked(bed: &Bed) {
-    let [a, b] = bed.sidecars().await;
-    let mut texts = vec![
+/// Each key is a separate lock, including the shortest and longest keys and those that an escape, a
+/// separator, a pattern or a collation could confuse.
+pub async fn every_allowed_key_can_be_locked(cx: &CaseContext) {
+    let [a, b] = cx.sidecars().await;
+    let mut names = vec![
         "ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789._:/@-".to_owned(),
         "x".repeat(Key::MAX_LEN),
         format!("{}y", "x".repeat(Key::MAX_LEN - 1)),
@@ -110,7 +123,7 @@ pub async fn every_allowed_key_can_be_locked(bed: &Bed) {
         "@".to_owned(),
         "_".to_owned(),
     ];
-    let odd = [
+    let confusable = [
         "ann+x@example.com",
         "https://example.com/?a=b",
         "https:/example.com/?a=b",
@@ -138,14 +151,15 @@ pub async fn every_allowed_key_can_be_locked(bed: &Bed) {
         "a'b\"",
         "/a/",
     ];
-    texts.extend(odd.map(str::to_owned));
-    texts.extend((1..8).map(|n| vec!["s"; n].join("/")));
-    for text in &texts {
-        let key = Key::try_new(text).expect("a valid key");
-        let hold = bed.attempt(&key, &a.profile());
-        a.take(&hold).await;
-        b.refused(&bed.attempt(&key, &b.profile())).await;
-        let seen = b.inspect(&key).await;
-        assert_eq!(seen.holders.len(), 1, "{text}");
+    names.extend(confusable.map(str::to_owned));
+    names.extend((1..8).map(|n| vec!["s"; n].join("/")));
+
+    for name in &names {
+        let key = Key::try_new(name).expect("a valid key");
+        let hold = cx.attempt(&key, &a.profile());
+        a.expect_granted(&hold).await;
+        b.expect_busy(&cx.attempt(&key, &b.profile())).await;
+        let inspection = b.inspect(&key).await;
+        assert_eq!(inspection.holders.len(), 1, "{name}");
     }
 }

@@ -1,4 +1,4 @@
-//! How holds end without a release.
+//! The expiry of holds, their renewal, and the lock delay.
 
 use std::time::Duration;
 
@@ -9,87 +9,88 @@ use pawl_lock::{
 };
 use tokio::time::{Instant, sleep};
 
-use crate::conformance::{
-    Bed,
-    bed::{PATIENCE, SHORT, does_not_apply, ttl},
+use crate::{
+    conformance::{
+        CaseContext,
+        context::{SHORT_TTL, skip_case},
+    },
+    harness::{AcquireRequestExt as _, TIMEOUT, assert_extended, ttl, wait_for},
 };
 
-/// When its sidecar dies, a hold ends at its ttl and not earlier.
-pub async fn a_hold_without_renewals_ends(bed: &Bed) {
-    let [a, b] = bed.sidecars().await;
-    let short = ttl(SHORT.max(a.profile().min_ttl.as_duration()));
-    let key = bed.key();
+/// When its sidecar dies, a hold expires after its ttl, and no earlier.
+pub async fn a_hold_without_renewals_expires(cx: &CaseContext) {
+    let [a, b] = cx.sidecars().await;
+    let short_ttl = ttl(SHORT_TTL.max(a.profile().min_ttl.as_duration()));
+    let key = cx.new_key();
     let hold = AcquireRequest {
-        ttl: short,
-        ..bed.attempt(&key, &a.profile())
+        ttl: short_ttl,
+        ..cx.attempt(&key, &a.profile())
     };
-    // Counted from before the request, because the hold started later.
-    let asked = Instant::now();
-    a.take(&hold).await;
-    let until_dead = if bed.traits().holds_expire {
-        b.refused(&bed.attempt(&key, &b.profile())).await;
-        short.as_duration()
+
+    // Measure from before the request, because the hold cannot have started earlier.
+    let requested_at = Instant::now();
+    a.expect_granted(&hold).await;
+    let min_lifetime = if cx.capabilities().holds_expire {
+        b.expect_busy(&cx.attempt(&key, &b.profile())).await;
+        short_ttl.as_duration()
     } else {
-        sleep(short.as_duration() * 2).await;
-        b.refused(&bed.attempt(&key, &b.profile())).await;
+        sleep(short_ttl.as_duration() * 2).await;
+        b.expect_busy(&cx.attempt(&key, &b.profile())).await;
         Duration::ZERO
     };
+
     drop(a);
-    let next = bed.attempt(&key, &b.profile());
-    b.take_in_the_end(
+    let next = cx.attempt(&key, &b.profile());
+    b.acquire_when_free(
         &next,
-        short.as_duration() + bed.traits().death_seen_within + PATIENCE,
+        short_ttl.as_duration() + cx.capabilities().max_expiry_delay + TIMEOUT,
     )
     .await;
+
     assert!(
-        asked.elapsed() + Deadline::GRANULARITY >= until_dead,
-        "it ended {:?} after it was asked for",
-        asked.elapsed()
+        requested_at.elapsed() + Deadline::GRANULARITY >= min_lifetime,
+        "the hold expired {:?} after it was requested",
+        requested_at.elapsed()
     );
 }
 
 /// A hold that is renewed in time outlives its ttl.
-pub async fn renewal_extends_a_hold(bed: &Bed) {
-    let [a, b] = bed.sidecars().await;
-    let long = Duration::from_secs(2).max(a.profile().min_ttl.as_duration());
-    let key = bed.key();
-    let hold = AcquireRequest {
-        ttl: ttl(long),
-        ..bed.attempt(&key, &a.profile())
-    };
-    let token = a.take(&hold).await.token;
+pub async fn renewal_extends_a_hold(cx: &CaseContext) {
+    let [a, b] = cx.sidecars().await;
+    let hold_ttl = Duration::from_secs(2).max(a.profile().min_ttl.as_duration());
+    let key = cx.new_key();
+    let hold = cx.attempt(&key, &a.profile()).with_ttl(hold_ttl);
+    let token = a.expect_granted(&hold).await.token;
+
     for _ in 0..5 {
-        sleep(long / 4).await;
+        sleep(hold_ttl / 4).await;
         let renewed = a.renew(&hold, token).await;
-        assert!(
-            matches!(renewed, RenewResponse::Extended { .. }),
-            "{renewed:?}"
-        );
-        b.refused(&bed.attempt(&key, &b.profile())).await;
+        assert_extended(renewed);
+        b.expect_busy(&cx.attempt(&key, &b.profile())).await;
     }
-    a.release(&hold, token).await;
+
+    a.expect_released(&hold, token).await;
 }
 
 /// An expired hold cannot be renewed, whether the key is free or held by another attempt.
-pub async fn a_lost_hold_is_never_renewed(bed: &Bed) {
-    let [a, b] = bed.sidecars().await;
+pub async fn a_lost_hold_is_never_renewed(cx: &CaseContext) {
+    let [a, b] = cx.sidecars().await;
     for mode in [LockMode::Exclusive, LockMode::Shared] {
-        let key = bed.key();
-        let hold = AcquireRequest {
-            mode,
-            ttl: ttl(SHORT.max(a.profile().min_ttl.as_duration())),
-            ..bed.attempt(&key, &a.profile())
-        };
-        let token = a.take(&hold).await.token;
-        if bed.traits().holds_expire {
-            let start = Instant::now();
-            while !b.inspect(&key).await.holders.is_empty() {
-                assert!(start.elapsed() < PATIENCE, "it never ends");
-                sleep(Duration::from_millis(20)).await;
-            }
+        let key = cx.new_key();
+        let hold = cx
+            .attempt(&key, &a.profile())
+            .with_mode(mode)
+            .with_ttl(SHORT_TTL.max(a.profile().min_ttl.as_duration()));
+        let token = a.expect_granted(&hold).await.token;
+
+        if cx.capabilities().holds_expire {
+            wait_for("the hold to expire")
+                .until(async || b.inspect(&key).await.holders.is_empty())
+                .await;
         } else {
-            a.release(&hold, token).await;
+            a.expect_released(&hold, token).await;
         }
+
         assert_eq!(
             a.renew(&hold, token).await,
             RenewResponse::NotOwner,
@@ -97,94 +98,98 @@ pub async fn a_lost_hold_is_never_renewed(bed: &Bed) {
         );
         assert!(
             b.inspect(&key).await.holders.is_empty(),
-            "renewal took it again"
+            "the renewal acquired the key again"
         );
-        let other = bed.attempt(&key, &b.profile());
-        let others = b.take(&other).await.token;
+
+        let other = cx.attempt(&key, &b.profile());
+        let other_token = b.expect_granted(&other).await.token;
         assert_eq!(
             a.renew(&hold, token).await,
             RenewResponse::NotOwner,
             "{mode}"
         );
-        b.release(&other, others).await;
+        b.expect_released(&other, other_token).await;
+
         assert_eq!(
             a.renew(&hold, token).await,
             RenewResponse::NotOwner,
             "{mode}"
         );
-        b.take(&bed.attempt(&key, &b.profile())).await;
+        b.expect_granted(&cx.attempt(&key, &b.profile())).await;
     }
 }
 
 /// A repeated acquire extends the hold by its ttl from now.
-pub async fn asking_again_extends_a_hold(bed: &Bed) {
-    if !bed.traits().holds_expire {
-        does_not_apply("its holds do not expire");
+pub async fn a_repeated_acquire_extends_a_hold(cx: &CaseContext) {
+    if !cx.capabilities().holds_expire {
+        skip_case("its holds do not expire");
     }
-    let [a, b] = bed.sidecars().await;
-    let key = bed.key();
-    let short = SHORT.max(a.profile().min_ttl.as_duration());
-    let hold = AcquireRequest {
-        ttl: ttl(short),
-        ..bed.attempt(&key, &a.profile())
-    };
-    a.take(&hold).await;
+
+    let [a, b] = cx.sidecars().await;
+    let key = cx.new_key();
+    let short_ttl = SHORT_TTL.max(a.profile().min_ttl.as_duration());
+    let hold = cx.attempt(&key, &a.profile()).with_ttl(short_ttl);
+    a.expect_granted(&hold).await;
+
     let longer = AcquireRequest {
-        ttl: ttl(short * 20),
+        ttl: ttl(short_ttl * 20),
         ..hold
     };
-    a.take(&longer).await;
-    sleep(short * 2).await;
-    b.refused(&bed.attempt(&key, &b.profile())).await;
+    a.expect_granted(&longer).await;
+
+    sleep(short_ttl * 2).await;
+    b.expect_busy(&cx.attempt(&key, &b.profile())).await;
     assert_eq!(b.inspect(&key).await.holders.len(), 1);
 }
 
-/// After a loss the key is not granted for exactly the attempt's lock delay.
-pub async fn the_lock_delay_follows_a_loss(bed: &Bed) {
-    let [a, b] = bed.sidecars().await;
-    let key = bed.key();
-    let short = SHORT.max(a.profile().min_ttl.as_duration());
-    let hold = AcquireRequest {
-        ttl: ttl(short),
-        ..bed.attempt(&key, &a.profile())
-    };
-    let taken = Instant::now();
-    a.take(&hold).await;
+/// After a holder is lost, the key is not granted until the lock delay of the next attempt has
+/// passed.
+pub async fn the_lock_delay_follows_a_loss(cx: &CaseContext) {
+    let [a, b] = cx.sidecars().await;
+    let key = cx.new_key();
+    let short_ttl = SHORT_TTL.max(a.profile().min_ttl.as_duration());
+    let hold = cx.attempt(&key, &a.profile()).with_ttl(short_ttl);
+    let requested_at = Instant::now();
+    a.expect_granted(&hold).await;
     drop(a);
+
     let delay = Duration::from_millis(1500);
     let next = AcquireRequest {
         lock_delay: delay,
-        ..bed.attempt(&key, &b.profile())
+        ..cx.attempt(&key, &b.profile())
     };
-    let most = short + bed.traits().death_seen_within + delay + PATIENCE;
-    b.take_in_the_end(&next, most).await;
-    let quiet = if bed.traits().holds_expire {
-        short + delay
+    let max_wait = short_ttl + cx.capabilities().max_expiry_delay + delay + TIMEOUT;
+    b.acquire_when_free(&next, max_wait).await;
+
+    let min_wait = if cx.capabilities().holds_expire {
+        short_ttl + delay
     } else {
         delay
     };
-    let slack = Duration::from_millis(150);
+    let tolerance = Duration::from_millis(150);
     assert!(
-        taken.elapsed() + slack >= quiet,
-        "it was given after {:?}",
-        taken.elapsed()
+        requested_at.elapsed() + tolerance >= min_wait,
+        "the key was granted after only {:?}",
+        requested_at.elapsed()
     );
 }
 
-/// No lock delay follows a release, even after an earlier loss.
-pub async fn no_lock_delay_follows_a_release(bed: &Bed) {
-    let [a, b] = bed.sidecars().await;
-    let (key, hold, token) = bed.held_by(&a).await;
-    a.release(&hold, token).await;
-    let patient = || AcquireRequest {
+/// No lock delay follows a release or an abandoned hold.
+pub async fn no_lock_delay_follows_a_release(cx: &CaseContext) {
+    let [a, b] = cx.sidecars().await;
+    let (key, hold, token) = cx.hold_new_key(&a).await;
+    a.expect_released(&hold, token).await;
+
+    let with_lock_delay = || AcquireRequest {
         lock_delay: Duration::from_mins(1),
-        ..bed.attempt(&key, &b.profile())
+        ..cx.attempt(&key, &b.profile())
     };
-    let second = patient();
-    let token = b.take(&second).await.token;
-    b.release(&second, token).await;
-    let third = patient();
-    a.take(&third).await;
-    a.abandon(&third).await;
-    b.take(&patient()).await;
+    let second = with_lock_delay();
+    let token = b.expect_granted(&second).await.token;
+    b.expect_released(&second, token).await;
+
+    let third = with_lock_delay();
+    a.expect_granted(&third).await;
+    a.abandon_until_settled(&third).await;
+    b.expect_granted(&with_lock_delay()).await;
 }

@@ -1,73 +1,58 @@
-//! Faults of the server: it is paused, killed or disconnected. Each case has its own server.
+//! Cases in which the server is paused, killed or disconnected. Each case has its own server.
 
 use std::{cell::Cell, time::Duration};
 
 use pawl_lock::{
     Key,
     backend::{
-        AbandonRequest, AbandonResponse, AcquireRequest, AcquireResponse, BackendEvent,
-        CallOutcome, HoldGrant, RenewResponse,
+        AbandonResponse, AcquireRequest, AcquireResponse, BackendEvent, CallOutcome, RenewResponse,
     },
     lease::LockMode,
 };
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::conformance::{
-    Bed, Sidecar,
-    bed::{PATIENCE, does_not_apply, renewal},
-    history::{Belief, check},
+use crate::{
+    conformance::{
+        CaseContext,
+        context::{RESEND_AFTER, skip_case},
+        history::{HoldInterval, check_history},
+    },
+    harness::{
+        BackendHandle, TIMEOUT, abandon_request, assert_busy, assert_extended, renew_request,
+        wait_for,
+    },
 };
 
-/// Repeats an acquire until it is answered, because the connection may be re-established.
-async fn acquire_in_the_end(sidecar: &Sidecar, request: &AcquireRequest) -> AcquireResponse {
-    let start = Instant::now();
-    loop {
-        match timeout(Duration::from_secs(1), sidecar.backend.acquire(request)).await {
-            Ok(Ok(acquired)) => return acquired,
-            Ok(Err(error)) => assert!(start.elapsed() < PATIENCE, "still: {error} ({error:?})"),
-            Err(_) => assert!(start.elapsed() < PATIENCE, "it does not answer"),
-        }
-        sleep(Duration::from_millis(10)).await;
+/// Tokens keep increasing, even if the server loses its data in a restart.
+pub async fn tokens_increase_across_a_restart(cx: &CaseContext) {
+    if !cx.capabilities().can_restart {
+        skip_case("its server cannot be restarted");
     }
-}
 
-/// Repeats an acquire until it is granted. A server that lost holds in a restart may delay grants for a moment.
-async fn granted_in_the_end(sidecar: &Sidecar, request: &AcquireRequest) -> HoldGrant {
-    let start = Instant::now();
-    loop {
-        match acquire_in_the_end(sidecar, request).await {
-            AcquireResponse::Granted(granted) => return granted,
-            AcquireResponse::Busy(busy) => assert!(start.elapsed() < PATIENCE, "still: {busy:?}"),
-        }
-        sleep(Duration::from_millis(10)).await;
-    }
-}
-
-/// Tokens increase whatever the server has lost.
-pub async fn tokens_climb_across_a_restart(bed: &Bed) {
-    if !bed.traits().can_restart {
-        does_not_apply("its server cannot be restarted");
-    }
-    let a = bed.sidecar().await;
-    let key = bed.key();
+    let a = cx.sidecar().await;
+    let key = cx.new_key();
     let mut last = None;
+
     for round in 0..2 {
-        // Fast cycles, so that tokens run ahead of a clock that they may be derived from.
+        // Cycle quickly, so that tokens run ahead of any clock that they are derived from.
         for _ in 0..20 {
-            let hold = bed.attempt(&key, &a.profile());
-            let granted = granted_in_the_end(&a, &hold).await;
+            let hold = cx.attempt(&key, &a.profile());
+            let granted = a.acquire_until_granted(&hold).await;
             assert!(
                 Some(granted.token) > last,
                 "{} after {last:?} in round {round}",
                 granted.token
             );
             last = Some(granted.token);
-            a.release(&hold, granted.token).await;
+            a.expect_released(&hold, granted.token).await;
         }
-        bed.server().restart().await;
+        cx.server().restart().await;
     }
-    let b = bed.sidecar().await;
-    let granted = granted_in_the_end(&b, &bed.attempt(&key, &b.profile())).await;
+
+    let b = cx.sidecar().await;
+    let granted = b
+        .acquire_until_granted(&cx.attempt(&key, &b.profile()))
+        .await;
     assert!(
         Some(granted.token) > last,
         "{} after {last:?}",
@@ -75,228 +60,237 @@ pub async fn tokens_climb_across_a_restart(bed: &Bed) {
     );
 }
 
-/// A server that keeps its state keeps the hold and its token. Otherwise the next renewal reports the loss.
-pub async fn holds_and_a_restart(bed: &Bed) {
-    if !bed.traits().can_restart {
-        does_not_apply("its server cannot be restarted");
+/// On a server that persists its state, a hold and its token survive a restart. Otherwise the next
+/// renewal reports the loss.
+pub async fn a_hold_survives_a_restart_or_is_reported_lost(cx: &CaseContext) {
+    if !cx.capabilities().can_restart {
+        skip_case("its server cannot be restarted");
     }
-    let [a, b] = bed.sidecars().await;
-    let (key, hold, token) = bed.held_by(&a).await;
-    bed.server().restart().await;
-    let renew = renewal(&hold, token);
-    let start = Instant::now();
-    let renewed = loop {
-        match timeout(Duration::from_secs(1), a.backend.renew(&renew)).await {
-            Ok(Ok(renewed)) => break renewed,
-            _ => assert!(start.elapsed() < PATIENCE, "renewal never works again"),
-        }
-        sleep(Duration::from_millis(10)).await;
-    };
-    if bed.traits().survives_restart {
-        assert!(
-            matches!(renewed, RenewResponse::Extended { .. }),
-            "{renewed:?}"
-        );
-        let busy = acquire_in_the_end(&b, &bed.attempt(&key, &b.profile())).await;
-        assert!(matches!(busy, AcquireResponse::Busy(_)), "{busy:?}");
-        assert_eq!(a.take(&hold).await.token, token);
+
+    let [a, b] = cx.sidecars().await;
+    let (key, hold, token) = cx.hold_new_key(&a).await;
+
+    cx.server().restart().await;
+    let renewed = a.renew_until_response(&hold, token).await;
+
+    if cx.capabilities().survives_restart {
+        assert_extended(renewed);
+        let busy = b
+            .acquire_until_response(&cx.attempt(&key, &b.profile()))
+            .await;
+        assert_busy(busy);
+        assert_eq!(a.expect_granted(&hold).await.token, token);
     } else {
         assert_eq!(renewed, RenewResponse::NotOwner);
-        let next = granted_in_the_end(&b, &bed.attempt(&key, &b.profile())).await;
+        let next = b
+            .acquire_until_granted(&cx.attempt(&key, &b.profile()))
+            .await;
         assert!(next.token > token, "{next:?}");
     }
 }
 
 /// Calls that were cancelled during a pause do not affect later ones.
-pub async fn calls_work_again_after_a_pause(bed: &Bed) {
-    if !bed.traits().can_pause {
-        does_not_apply("its server cannot be paused");
+pub async fn calls_work_again_after_a_pause(cx: &CaseContext) {
+    if !cx.capabilities().can_pause {
+        skip_case("its server cannot be paused");
     }
-    let [a, b] = bed.sidecars().await;
-    let (key, hold, token) = bed.held_by(&a).await;
-    bed.server().pause();
-    let (paused, patience) = (Instant::now(), Duration::from_millis(20));
-    let mut given_up = 0;
-    while given_up < 20 && paused.elapsed() < Duration::from_secs(2) {
-        let renew = renewal(&hold, token);
-        match timeout(patience, a.backend.renew(&renew)).await {
-            Err(_) => given_up += 1,
-            // A renewal may rely on what the server confirmed a moment before.
-            Ok(_) => sleep(patience).await,
+
+    let [a, b] = cx.sidecars().await;
+    let (key, hold, token) = cx.hold_new_key(&a).await;
+
+    cx.server().pause();
+    let paused_at = Instant::now();
+    let call_timeout = Duration::from_millis(20);
+    let mut cancelled = 0;
+    while cancelled < 20 && paused_at.elapsed() < Duration::from_secs(2) {
+        let request = renew_request(&hold, token);
+        match timeout(call_timeout, a.backend.renew(&request)).await {
+            Err(_) => cancelled += 1,
+            // A renewal may succeed without a round trip, based on what the server confirmed just
+            // before.
+            Ok(_) => sleep(call_timeout).await,
         }
     }
-    bed.server().resume();
-    assert!(given_up > 0, "the pause was not felt");
+    cx.server().resume();
+    assert!(cancelled > 0, "no call was blocked by the pause");
+
     let renewed = a.renew(&hold, token).await;
-    assert!(
-        matches!(renewed, RenewResponse::Extended { .. }),
-        "{renewed:?}"
-    );
-    b.refused(&bed.attempt(&key, &b.profile())).await;
-    a.release(&hold, token).await;
-    b.take(&bed.attempt(&key, &b.profile())).await;
+    assert_extended(renewed);
+    b.expect_busy(&cx.attempt(&key, &b.profile())).await;
+
+    a.expect_released(&hold, token).await;
+    b.expect_granted(&cx.attempt(&key, &b.profile())).await;
 }
 
-/// The caller gives up during the pause. After it the abandonment is settled quickly, and another attempt gets the key
-/// at once.
-pub async fn a_call_that_was_given_up_in_a_pause_never_holds(bed: &Bed) {
-    if !bed.traits().can_pause {
-        does_not_apply("its server cannot be paused");
+/// An acquire is cancelled during a pause. After the pause its attempt is settled quickly, and
+/// another attempt gets the key immediately.
+pub async fn a_call_cancelled_during_a_pause_never_holds(cx: &CaseContext) {
+    if !cx.capabilities().can_pause {
+        skip_case("its server cannot be paused");
     }
-    let [a, b] = bed.sidecars().await;
+
+    let [a, b] = cx.sidecars().await;
     // Both sidecars connect before the pause, because the first call opens the connection.
     for sidecar in [&a, &b] {
-        let hold = bed.attempt(&bed.key(), &a.profile());
-        sidecar.take(&hold).await;
+        let hold = cx.attempt(&cx.new_key(), &a.profile());
+        sidecar.expect_granted(&hold).await;
     }
-    let key = bed.key();
-    let given_up = bed.attempt(&key, &a.profile());
-    bed.server().pause();
-    let call = timeout(Duration::from_millis(300), a.backend.acquire(&given_up)).await;
-    match call {
+
+    let key = cx.new_key();
+    let cancelled = cx.attempt(&key, &a.profile());
+    cx.server().pause();
+    let result = timeout(Duration::from_millis(300), a.backend.acquire(&cancelled)).await;
+    match result {
         Err(_) => {}
         Ok(Err(error)) => assert_eq!(error.outcome(), CallOutcome::Unknown, "{error}"),
-        Ok(Ok(acquired)) => panic!("the pause was not felt: {acquired:?}"),
+        Ok(Ok(acquired)) => panic!("the call was not blocked by the pause: {acquired:?}"),
     }
-    bed.server().resume();
-    let healed = Instant::now();
-    a.abandon(&given_up).await;
-    b.take(&bed.attempt(&key, &b.profile())).await;
+
+    cx.server().resume();
+    let resumed_at = Instant::now();
+    a.abandon_until_settled(&cancelled).await;
+    b.expect_granted(&cx.attempt(&key, &b.profile())).await;
     assert!(
-        healed.elapsed() < Duration::from_secs(5),
-        "it took {:?}",
-        healed.elapsed()
+        resumed_at.elapsed() < Duration::from_secs(5),
+        "recovery took {:?}",
+        resumed_at.elapsed()
     );
 }
 
-/// Connections are closed repeatedly while two sidecars alternate. Outcomes are read back and always correct.
-pub async fn connections_cut_under_fire(bed: &Bed) {
-    if !bed.traits().can_cut {
-        does_not_apply("connections to its server cannot be cut");
+/// Connections are cut repeatedly while two sidecars contend for a key. They read back lost
+/// outcomes, and never hold the key at the same time.
+pub async fn connections_cut_under_load(cx: &CaseContext) {
+    if !cx.capabilities().can_cut_connections {
+        skip_case("connections to its server cannot be cut");
     }
-    let sidecars = bed.sidecars::<2>().await;
-    let key = bed.key();
-    let (granted, cuts) = (Cell::new(0), Cell::new(0));
-    let answered = Cell::new(0);
+
+    let sidecars = cx.sidecars::<2>().await;
+    let key = cx.new_key();
+    let counts = CallCounts::default();
+    let cuts = Cell::new(0);
     let start = Instant::now();
-    // A backend may repeat a call on another connection, so an effective cut may not be visible. On a busy machine both
-    // cuts and grants take longer.
-    let is_over = || {
-        let is_enough = granted.get() >= 4 && cuts.get() >= 10;
-        (is_enough || start.elapsed() > PATIENCE * 4) && start.elapsed() > Duration::from_secs(2)
+
+    // A backend may retry a call on another connection, so a cut does not always cause an error.
+    // The case therefore counts cuts and grants, and takes longer on a busy machine.
+    let is_done = || {
+        let is_enough = counts.grants.get() >= 4 && cuts.get() >= 10;
+        (is_enough || start.elapsed() > TIMEOUT * 2) && start.elapsed() > Duration::from_secs(2)
     };
+
     let cutting = async {
-        while !is_over() {
-            // At growing intervals, so that a busy machine has time to reconnect.
+        while !is_done() {
+            // The interval grows, so that a busy machine has time to reconnect.
             sleep(Duration::from_millis(50) * (1 + cuts.get() / 5)).await;
-            bed.server().cut().await;
+            cx.server().cut_connections().await;
             cuts.set(cuts.get() + 1);
-            // Nobody gets through if connections are cut sooner than they can be made.
-            let (before, cut) = (answered.get(), Instant::now());
-            while answered.get() == before && cut.elapsed() < Duration::from_secs(2) {
+
+            // No call would get through if connections were cut faster than they can be opened.
+            let responses_before = counts.responses.get();
+            let cut_at = Instant::now();
+            while counts.responses.get() == responses_before
+                && cut_at.elapsed() < Duration::from_secs(2)
+            {
                 sleep(Duration::from_millis(5)).await;
             }
         }
     };
-    let counts = Counts {
-        granted: &granted,
-        answered: &answered,
-    };
+
     let (a, b, ()) = futures::join!(
-        cycles(bed, &sidecars[0], &key, counts, is_over),
-        cycles(bed, &sidecars[1], &key, counts, is_over),
+        contend(cx, &sidecars[0], &key, &counts, is_done),
+        contend(cx, &sidecars[1], &key, &counts, is_done),
         cutting
     );
-    let beliefs = [a, b].concat();
-    let (granted, cuts) = (granted.get(), cuts.get());
-    assert!(granted >= 4 && cuts >= 10, "{granted} grants, {cuts} cuts");
-    check(&beliefs).expect("the history is a lock's");
+
+    let history = [a, b].concat();
+    let grants = counts.grants.get();
+    let cuts = cuts.get();
+    assert!(grants >= 4 && cuts >= 10, "{grants} grants, {cuts} cuts");
+    check_history(&history).expect("the history should be valid");
 }
 
-/// Counters of all sidecars together.
-#[derive(Clone, Copy)]
-struct Counts<'a> {
-    granted: &'a Cell<u32>,
-    answered: &'a Cell<u32>,
+/// The totals of all sidecars' acquires.
+#[derive(Default)]
+struct CallCounts {
+    grants: Cell<u32>,
+    responses: Cell<u32>,
 }
 
-/// Acquires and abandons until the end, and counts the grants and the answers.
-async fn cycles(
-    bed: &Bed,
-    sidecar: &Sidecar,
+/// Acquires and abandons the key until `is_done` returns true. Returns the intervals in which it
+/// was held.
+async fn contend(
+    cx: &CaseContext,
+    sidecar: &BackendHandle,
     key: &Key,
-    counts: Counts<'_>,
-    is_over: impl Fn() -> bool,
-) -> Vec<Belief> {
-    let mut beliefs = Vec::new();
-    while !is_over() {
-        let request = bed.attempt(key, &sidecar.profile());
-        let asked = Instant::now();
-        let granted = loop {
-            match timeout(Duration::from_secs(1), sidecar.backend.acquire(&request)).await {
-                Ok(Ok(AcquireResponse::Granted(granted))) => break Some(granted),
-                Ok(Ok(AcquireResponse::Busy(_))) => break None,
-                Ok(Err(_)) | Err(_) => {}
-            }
-            assert!(asked.elapsed() < PATIENCE, "it never answers again");
+    counts: &CallCounts,
+    is_done: impl Fn() -> bool,
+) -> Vec<HoldInterval> {
+    let mut history = Vec::new();
+    while !is_done() {
+        let request = cx.attempt(key, &sidecar.profile());
+
+        let requested_at = Instant::now();
+        let response = sidecar.acquire_until_response(&request).await;
+        counts.responses.set(counts.responses.get() + 1);
+
+        if let AcquireResponse::Granted(granted) = response {
+            let granted_at = Instant::now();
             sleep(Duration::from_millis(2)).await;
-        };
-        counts.answered.set(counts.answered.get() + 1);
-        if let Some(granted) = granted {
-            let since = Instant::now();
-            sleep(Duration::from_millis(2)).await;
-            counts.granted.set(counts.granted.get() + 1);
-            beliefs.push(Belief {
-                key: 0,
+            counts.grants.set(counts.grants.get() + 1);
+            history.push(HoldInterval {
+                key_index: 0,
                 mode: LockMode::Exclusive,
                 token: granted.token,
-                asked,
-                granted: since,
-                ended: Instant::now(),
+                requested_at,
+                granted_at,
+                ended_at: Instant::now(),
             });
         }
-        abandon_in_the_end(sidecar, &request).await;
+
+        abandon_despite_errors(sidecar, &request).await;
     }
-    beliefs
+    history
 }
 
-async fn abandon_in_the_end(sidecar: &Sidecar, request: &AcquireRequest) {
-    let abandon = AbandonRequest {
-        key: request.key.clone(),
-        hold: request.hold,
-        mode: request.mode,
-        ttl: request.ttl,
-    };
-    let start = Instant::now();
-    while !matches!(
-        timeout(Duration::from_secs(1), sidecar.backend.abandon(&abandon)).await,
-        Ok(Ok(AbandonResponse::Settled))
-    ) {
-        assert!(
-            start.elapsed() < PATIENCE,
-            "an abandonment is never settled"
-        );
-        sleep(Duration::from_millis(2)).await;
-    }
+/// Abandons an attempt until it is settled, and ignores any error that the cuts cause.
+async fn abandon_despite_errors(sidecar: &BackendHandle, request: &AcquireRequest) {
+    let abandon = abandon_request(request);
+    wait_for("the attempt to be settled")
+        .until_ok(
+            async || match timeout(RESEND_AFTER, sidecar.backend.abandon(&abandon)).await {
+                Ok(Ok(AbandonResponse::Settled)) => Ok(()),
+                other => Err(other),
+            },
+        )
+        .await;
 }
 
-/// After a cut, slots are notified to ask again, and hints resume.
-pub async fn hints_come_again_after_a_cut(bed: &Bed) {
-    if !bed.traits().can_cut {
-        does_not_apply("connections to its server cannot be cut");
+/// After its connections are cut, a backend sends `Resync` and then delivers hints again.
+pub async fn hints_resume_after_connections_are_cut(cx: &CaseContext) {
+    if !cx.capabilities().can_cut_connections {
+        skip_case("connections to its server cannot be cut");
     }
-    let [a] = bed.hearing_sidecars().await;
-    a.forget();
-    bed.server().cut().await;
+
+    let [a] = cx.subscribed_sidecars().await;
+    a.clear_events();
+    cx.server().cut_connections().await;
+
     assert!(
-        a.hears(PATIENCE, |event| *event == BackendEvent::Resync)
+        a.receives_event(TIMEOUT, |event| *event == BackendEvent::Resync)
             .await,
-        "it was not told that hints may have been lost"
+        "the backend did not report that hints may have been lost"
     );
-    a.until_it_answers().await;
-    let other = bed.sidecar().await;
-    bed.until_it_hears(&a, &other).await;
-    let key = bed.key();
-    let waiting = bed.waiter(&key, &a.profile(), Duration::ZERO);
-    a.take(&waiting).await;
+
+    // A backend with several nodes may reach the first one before it has a majority.
+    wait_for("the backend to be healthy again")
+        .until_ok(async || match a.backend.check().await {
+            Ok(findings) if !findings.iter().any(|finding| finding.is_fatal) => Ok(()),
+            other => Err(other),
+        })
+        .await;
+    let other = cx.sidecar().await;
+    cx.wait_until_subscribed(&a, &other).await;
+
+    let key = cx.new_key();
+    let waiting = cx.waiter(&key, &a.profile(), Duration::ZERO);
+    a.expect_granted(&waiting).await;
 }

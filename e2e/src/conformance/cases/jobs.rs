@@ -1,4 +1,4 @@
-//! The marks of runs that are done, and keys that stay closed after their release.
+//! The features that jobs use: the marks of completed runs, and `minHold`.
 
 use std::time::Duration;
 
@@ -6,112 +6,124 @@ use pawl_lock::{
     BackendToken, Deadline, FencingToken, Key,
     backend::{AcquireRequest, NewMark, ReleaseRequest, RenewResponse},
 };
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
-use crate::conformance::{
-    Bed, Sidecar,
-    bed::{LONG, PATIENCE, SHORT, answer},
+use crate::{
+    conformance::{CaseContext, context::SHORT_TTL},
+    harness::{BackendHandle, LONG_TTL, TIMEOUT, expect_response, release_request, wait_for},
 };
 
-fn mark_of(hold: &AcquireRequest, token: BackendToken, keep: Duration) -> NewMark {
+fn new_mark(hold: &AcquireRequest, token: BackendToken, keep: Duration) -> NewMark {
     NewMark {
         hold: hold.hold,
-        token: token.lease(7).expect("a hold has more leases"),
+        token: token
+            .lease(7)
+            .expect("a hold has room for this many leases"),
         keep,
     }
 }
 
-/// The token of the key's mark.
-async fn mark(sidecar: &Sidecar, key: &Key, new: Option<NewMark>) -> Option<FencingToken> {
-    let mark = answer("mark", sidecar.backend.mark(key, new)).await?;
-    assert!(mark.age < LONG, "{mark:?}");
+/// Writes the `new` mark, if there is one, and returns the token of the key's current mark.
+async fn call_mark(
+    sidecar: &BackendHandle,
+    key: &Key,
+    new: Option<NewMark>,
+) -> Option<FencingToken> {
+    let mark = expect_response("mark", sidecar.backend.mark(key, new)).await?;
+    assert!(mark.age < LONG_TTL, "{mark:?}");
     Some(mark.token)
 }
 
-/// Other sidecars see a mark at once and after the release. It belongs to one key, and refuses no acquire.
-pub async fn a_mark_outlasts_its_hold_and_plain_locks_ignore_it(bed: &Bed) {
-    let [a, b] = bed.sidecars().await;
-    let (key, hold, token) = bed.held_by(&a).await;
-    let new = mark_of(&hold, token, LONG);
-    assert_eq!(mark(&b, &key, None).await, None);
+/// Other sidecars see a mark immediately, and also after the release. A mark belongs to one key and
+/// does not block acquires.
+pub async fn a_mark_outlasts_its_hold_and_plain_locks_ignore_it(cx: &CaseContext) {
+    let [a, b] = cx.sidecars().await;
+    let (key, hold, token) = cx.hold_new_key(&a).await;
+    let new = new_mark(&hold, token, LONG_TTL);
+    assert_eq!(call_mark(&b, &key, None).await, None);
+
     for _ in 0..2 {
-        assert_eq!(mark(&a, &key, Some(new)).await, Some(new.token));
+        assert_eq!(call_mark(&a, &key, Some(new)).await, Some(new.token));
     }
-    assert_eq!(mark(&b, &key, None).await, Some(new.token));
-    a.release(&hold, token).await;
+    assert_eq!(call_mark(&b, &key, None).await, Some(new.token));
+
+    a.expect_released(&hold, token).await;
     drop(a);
 
-    let plain = bed.attempt(&key, &b.profile());
-    let granted = b.take_in_the_end(&plain, PATIENCE).await;
-    b.release(&plain, granted.token).await;
+    let plain = cx.attempt(&key, &b.profile());
+    let granted = b.acquire_when_free(&plain, TIMEOUT).await;
+    b.expect_released(&plain, granted.token).await;
+
     assert_eq!(
-        mark(&bed.sidecar().await, &key, None).await,
+        call_mark(&cx.sidecar().await, &key, None).await,
         Some(new.token)
     );
-    assert_eq!(mark(&b, &bed.key(), None).await, None);
+    assert_eq!(call_mark(&b, &cx.new_key(), None).await, None);
 }
 
-/// A mark that arrives after the end of its hold is not written, whether the key is free or has the next holder.
-pub async fn only_the_holder_writes_a_mark(bed: &Bed) {
-    let [a, b] = bed.sidecars().await;
-    let (key, hold, token) = bed.held_by(&a).await;
-    let late = Some(mark_of(&hold, token, LONG));
-    a.release(&hold, token).await;
-    assert_eq!(mark(&a, &key, late).await, None);
-    b.take_in_the_end(&bed.attempt(&key, &b.profile()), PATIENCE)
+/// A mark that arrives after its hold has ended is not written, whether the key is free or has a
+/// new holder.
+pub async fn only_the_holder_writes_a_mark(cx: &CaseContext) {
+    let [a, b] = cx.sidecars().await;
+    let (key, hold, token) = cx.hold_new_key(&a).await;
+    let late_mark = Some(new_mark(&hold, token, LONG_TTL));
+
+    a.expect_released(&hold, token).await;
+    assert_eq!(call_mark(&a, &key, late_mark).await, None);
+
+    b.acquire_when_free(&cx.attempt(&key, &b.profile()), TIMEOUT)
         .await;
-    assert_eq!(mark(&a, &key, late).await, None);
-    assert_eq!(mark(&b, &key, None).await, None);
+    assert_eq!(call_mark(&a, &key, late_mark).await, None);
+    assert_eq!(call_mark(&b, &key, None).await, None);
 }
 
-/// A mark ends after its time, and not before.
-pub async fn a_mark_ends_after_its_time(bed: &Bed) {
-    let [a, b] = bed.sidecars().await;
-    let (key, hold, token) = bed.held_by(&a).await;
-    let asked = Instant::now();
-    mark(&a, &key, Some(mark_of(&hold, token, SHORT))).await;
-    a.release(&hold, token).await;
-    while mark(&b, &key, None).await.is_some() {
-        assert!(asked.elapsed() < SHORT + PATIENCE, "the mark does not end");
-        sleep(Duration::from_millis(50)).await;
-    }
-    assert!(asked.elapsed() + Deadline::GRANULARITY >= SHORT);
+/// A mark expires after its `keep` duration, and no earlier.
+pub async fn a_mark_expires(cx: &CaseContext) {
+    let [a, b] = cx.sidecars().await;
+    let (key, hold, token) = cx.hold_new_key(&a).await;
+
+    let requested_at = Instant::now();
+    call_mark(&a, &key, Some(new_mark(&hold, token, SHORT_TTL))).await;
+    a.expect_released(&hold, token).await;
+
+    wait_for("the mark to expire")
+        .within(SHORT_TTL + TIMEOUT)
+        .every(Duration::from_millis(50))
+        .until(async || call_mark(&b, &key, None).await.is_none())
+        .await;
+    assert!(requested_at.elapsed() + Deadline::GRANULARITY >= SHORT_TTL);
 }
 
-/// The rest is shorter than the ttl, needs no sidecar, cannot be renewed, and no lock delay follows it. A sidecar that tries once
-/// afterwards gets the key.
-pub async fn a_key_stays_closed_for_the_rest_of_its_min_hold(bed: &Bed) {
-    let [a, b] = bed.sidecars().await;
-    let rest = async |hold: &AcquireRequest, token| {
-        let release = ReleaseRequest {
-            key: hold.key.clone(),
-            hold: hold.hold,
-            mode: hold.mode,
-            token,
-            next: None,
-            remaining_min_hold: SHORT,
+/// After an early release, the key stays closed for the remaining `minHold` rather than for the
+/// ttl, even without its sidecar. That time cannot be renewed, and no lock delay follows it.
+/// Afterwards a single try-lock gets the key, even from a sidecar that has never seen it.
+pub async fn a_key_stays_closed_for_its_remaining_min_hold(cx: &CaseContext) {
+    let [a, b] = cx.sidecars().await;
+    let release_early = async |hold: &AcquireRequest, token| {
+        let request = ReleaseRequest {
+            remaining_min_hold: SHORT_TTL,
+            ..release_request(hold, token)
         };
-        assert!(
-            answer("release", a.backend.release(&release))
-                .await
-                .was_owner
-        );
+        let released = expect_response("release", a.backend.release(&request)).await;
+        assert!(released.was_owner);
     };
-    let (unseen, hold, token) = bed.held_by(&a).await;
-    rest(&hold, token).await;
-    let (key, hold, token) = bed.held_by(&a).await;
+
+    let (unseen_key, hold, token) = cx.hold_new_key(&a).await;
+    release_early(&hold, token).await;
+
+    let (key, hold, token) = cx.hold_new_key(&a).await;
     a.renew(&hold, token).await;
-    let asked = Instant::now();
-    rest(&hold, token).await;
+    let requested_at = Instant::now();
+    release_early(&hold, token).await;
     assert_eq!(a.renew(&hold, token).await, RenewResponse::NotOwner);
     drop(a);
 
     let next = |key| AcquireRequest {
-        lock_delay: LONG,
-        ..bed.attempt(key, &b.profile())
+        lock_delay: LONG_TTL,
+        ..cx.attempt(key, &b.profile())
     };
-    let granted = b.take_in_the_end(&next(&key), SHORT + PATIENCE).await;
-    assert!(asked.elapsed() + Deadline::GRANULARITY >= SHORT);
+    let granted = b.acquire_when_free(&next(&key), SHORT_TTL + TIMEOUT).await;
+    assert!(requested_at.elapsed() + Deadline::GRANULARITY >= SHORT_TTL);
     assert!(granted.token > token);
-    b.take(&next(&unseen)).await;
+    b.expect_granted(&next(&unseen_key)).await;
 }

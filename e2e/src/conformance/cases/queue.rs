@@ -1,234 +1,269 @@
-//! The order of service.
+//! The order in which waiters are served.
 
 use std::time::Duration;
 
 use pawl_lock::{
-    Owner,
     backend::{AcquireRequest, AcquireResponse, QueueEntry},
     lease::{LockMode, QueueOrder},
 };
 use tokio::time::{Instant, sleep};
 
-use crate::conformance::{
-    Bed,
-    bed::{PATIENCE, needs_queue, waits},
+use crate::{
+    conformance::{CaseContext, context::require_queue},
+    harness::{AcquireRequestExt as _, TIMEOUT, queue_entry},
 };
 
-/// Waiters of three sidecars get the key in the order of their arrival, whichever asks first when it is free.
-pub async fn fifo_serves_in_the_order_of_arrival(bed: &Bed) {
-    let sidecars = bed.sidecars::<3>().await;
+/// Waiters at three sidecars get the key in the order of their arrival, no matter which of them
+/// retries first once it is free.
+pub async fn fifo_serves_in_the_order_of_arrival(cx: &CaseContext) {
+    let sidecars = cx.sidecars::<3>().await;
     let profile = sidecars[0].profile();
-    needs_queue(&profile);
-    let key = bed.key();
-    let mut held = bed.attempt(&key, &profile);
-    let mut token = sidecars[0].take(&held).await.token;
+    require_queue(&profile);
+    let key = cx.new_key();
+    let mut held = cx.attempt(&key, &profile);
+    let mut token = sidecars[0].expect_granted(&held).await.token;
     let mut holder = 0;
+
     let mut waiters = Vec::new();
     for n in 0..6 {
-        let waiter = bed.waiter(&key, &profile, Duration::ZERO);
-        let busy = sidecars[n % 3].refused(&waiter).await;
+        let waiter = cx.waiter(&key, &profile, Duration::ZERO);
+        let busy = sidecars[n % 3].expect_busy(&waiter).await;
         if let Some(ahead) = busy.ahead {
-            assert_eq!(ahead as usize, n, "places ahead");
+            assert_eq!(ahead as usize, n, "entries ahead");
         }
         waiters.push((n % 3, waiter));
-        // Places are ordered by a clock with a resolution of milliseconds.
+        // Queue entries are ordered by a clock with a resolution of one millisecond.
         sleep(Duration::from_millis(3)).await;
     }
+
     while !waiters.is_empty() {
-        sidecars[holder].release(&held, token).await;
+        sidecars[holder].expect_released(&held, token).await;
         for (sidecar, late) in waiters.iter().skip(1).rev() {
-            sidecars[*sidecar].refused(late).await;
+            sidecars[*sidecar].expect_busy(late).await;
         }
         (holder, held) = waiters.remove(0);
-        token = sidecars[holder].take(&held).await.token;
+        token = sidecars[holder].expect_granted(&held).await.token;
     }
 }
 
-/// A late request for a place gets the position of its caller's arrival.
-pub async fn fifo_dates_places_back(bed: &Bed) {
-    let [a, b, c] = bed.sidecars().await;
+/// A queue entry that is requested late is ordered by the time at which its caller arrived.
+pub async fn fifo_backdates_queue_entries(cx: &CaseContext) {
+    let [a, b, c] = cx.sidecars().await;
     let profile = a.profile();
-    needs_queue(&profile);
-    let (key, hold, token) = bed.held_by(&a).await;
-    let since = |age| bed.waiter(&key, &profile, Duration::from_millis(age));
-    let (young, old) = (since(1_000), since(30_000));
-    b.refused(&young).await;
-    let busy = c.refused(&old).await;
+    require_queue(&profile);
+
+    let (key, hold, token) = cx.hold_new_key(&a).await;
+    let waiter_with_age = |age_ms| cx.waiter(&key, &profile, Duration::from_millis(age_ms));
+    let young = waiter_with_age(1_000);
+    let old = waiter_with_age(30_000);
+    b.expect_busy(&young).await;
+    let busy = c.expect_busy(&old).await;
     assert_eq!(busy.ahead, Some(0));
-    a.release(&hold, token).await;
-    b.refused(&young).await;
-    let token = c.take(&old).await.token;
-    c.release(&old, token).await;
-    b.take(&young).await;
+
+    a.expect_released(&hold, token).await;
+    b.expect_busy(&young).await;
+    let token = c.expect_granted(&old).await.token;
+    c.expect_released(&old, token).await;
+    b.expect_granted(&young).await;
 }
 
-/// A try does not overtake waiters, even if the key is free.
-pub async fn fifo_keeps_newcomers_behind_waiters(bed: &Bed) {
-    let [a, b] = bed.sidecars().await;
+/// A try-lock does not overtake waiters, even if the key is free.
+pub async fn fifo_keeps_newcomers_behind_waiters(cx: &CaseContext) {
+    let [a, b] = cx.sidecars().await;
     let profile = a.profile();
-    needs_queue(&profile);
-    let (key, hold, token) = bed.held_by(&a).await;
-    let waiting = AcquireRequest {
-        owner: Owner::try_new("the waiter").expect("a name"),
-        ..bed.waiter(&key, &profile, Duration::ZERO)
-    };
-    b.refused(&waiting).await;
-    a.release(&hold, token).await;
-    let busy = a.refused(&bed.attempt(&key, &profile)).await;
+    require_queue(&profile);
+
+    let (key, hold, token) = cx.hold_new_key(&a).await;
+    let waiting = cx
+        .waiter(&key, &profile, Duration::ZERO)
+        .with_owner("the waiter");
+    b.expect_busy(&waiting).await;
+
+    a.expect_released(&hold, token).await;
+    let busy = a.expect_busy(&cx.attempt(&key, &profile)).await;
     if let Some(holder) = busy.holder {
-        assert_eq!(holder.owner, waiting.owner, "it is free for the waiter");
+        assert_eq!(
+            holder.owner, waiting.owner,
+            "the key was handed to someone other than the waiter"
+        );
     }
-    let late = bed.waiter(&key, &profile, Duration::ZERO);
-    a.refused(&late).await;
-    let token = b.take(&waiting).await.token;
-    b.release(&waiting, token).await;
-    a.take(&late).await;
+    let late = cx.waiter(&key, &profile, Duration::ZERO);
+    a.expect_busy(&late).await;
+
+    let token = b.expect_granted(&waiting).await.token;
+    b.expect_released(&waiting, token).await;
+    a.expect_granted(&late).await;
 }
 
-/// With `Any`, a free key is granted to the first attempt, unless the backend had granted it to the waiter.
-pub async fn any_lets_newcomers_in(bed: &Bed) {
-    let [a, b] = bed.sidecars().await;
-    let key = bed.key();
-    let any = |place| AcquireRequest {
+/// With the order `Any`, a free key goes to the first attempt that asks for it, unless the backend
+/// has already handed it to the waiter.
+pub async fn order_any_lets_newcomers_overtake(cx: &CaseContext) {
+    let [a, b] = cx.sidecars().await;
+    let key = cx.new_key();
+    let unordered = |entry| AcquireRequest {
         order: QueueOrder::Any,
-        queue_entry: place,
-        ..bed.attempt(&key, &a.profile())
+        queue_entry: entry,
+        ..cx.attempt(&key, &a.profile())
     };
-    let hold = any(None);
-    let token = a.take(&hold).await.token;
-    let waiting = any(waits(Duration::ZERO));
-    b.refused(&waiting).await;
-    a.release(&hold, token).await;
-    let newcomer = any(None);
+
+    let hold = unordered(None);
+    let token = a.expect_granted(&hold).await.token;
+    let waiting = unordered(Some(queue_entry(Duration::ZERO)));
+    b.expect_busy(&waiting).await;
+
+    a.expect_released(&hold, token).await;
+    let newcomer = unordered(None);
     if let AcquireResponse::Granted(granted) = a.acquire(&newcomer).await {
-        b.refused(&waiting).await;
-        a.release(&newcomer, granted.token).await;
-        b.take_in_the_end(&waiting, PATIENCE).await;
+        b.expect_busy(&waiting).await;
+        a.expect_released(&newcomer, granted.token).await;
+        b.acquire_when_free(&waiting, TIMEOUT).await;
     } else {
-        b.take(&waiting).await;
+        b.expect_granted(&waiting).await;
     }
 }
 
-/// The place of a dead sidecar blocks the queue only until its `keep` has passed.
-pub async fn a_dead_place_does_not_block(bed: &Bed) {
-    let [a, b, c] = bed.sidecars().await;
+/// The queue entry of a dead sidecar blocks the queue only until its ttl has passed.
+pub async fn a_dead_waiter_does_not_block_the_queue(cx: &CaseContext) {
+    let [a, b, c] = cx.sidecars().await;
     let profile = a.profile();
-    needs_queue(&profile);
-    let (key, hold, token) = bed.held_by(&a).await;
-    let keep = Duration::from_millis(1500);
+    require_queue(&profile);
+
+    let (key, hold, token) = cx.hold_new_key(&a).await;
+    let entry_ttl = Duration::from_millis(1500);
     let dead = AcquireRequest {
         queue_entry: Some(QueueEntry {
             age: Duration::from_secs(10),
-            ttl: keep,
+            ttl: entry_ttl,
             sequence: 0,
         }),
-        ..bed.attempt(&key, &profile)
+        ..cx.attempt(&key, &profile)
     };
-    b.refused(&dead).await;
-    let placed = Instant::now();
+    b.expect_busy(&dead).await;
+    let queued_at = Instant::now();
     drop(b);
-    let next = bed.waiter(&key, &profile, Duration::ZERO);
-    c.refused(&next).await;
-    a.release(&hold, token).await;
-    c.take_in_the_end(&next, keep + bed.traits().death_seen_within + PATIENCE)
-        .await;
+
+    let next = cx.waiter(&key, &profile, Duration::ZERO);
+    c.expect_busy(&next).await;
+    a.expect_released(&hold, token).await;
+    c.acquire_when_free(
+        &next,
+        entry_ttl + cx.capabilities().max_expiry_delay + TIMEOUT,
+    )
+    .await;
+
     assert!(
-        placed.elapsed() < keep + bed.traits().death_seen_within + Duration::from_secs(3),
-        "a dead place blocked for {:?}",
-        placed.elapsed()
+        queued_at.elapsed()
+            < entry_ttl + cx.capabilities().max_expiry_delay + Duration::from_secs(3),
+        "the dead waiter blocked the queue for {:?}",
+        queued_at.elapsed()
     );
 }
 
-/// An attempt without a place gives up its earlier place.
-pub async fn a_try_gives_up_the_place(bed: &Bed) {
-    let [a, b, c] = bed.sidecars().await;
+/// Repeating an attempt as a try-lock removes its queue entry.
+pub async fn a_try_lock_removes_the_queue_entry(cx: &CaseContext) {
+    let [a, b, c] = cx.sidecars().await;
     let profile = a.profile();
-    needs_queue(&profile);
-    let (key, hold, token) = bed.held_by(&a).await;
-    let waiting = bed.waiter(&key, &profile, Duration::ZERO);
-    b.refused(&waiting).await;
+    require_queue(&profile);
+
+    let (key, hold, token) = cx.hold_new_key(&a).await;
+    let waiting = cx.waiter(&key, &profile, Duration::ZERO);
+    b.expect_busy(&waiting).await;
+
     let last_try = AcquireRequest {
         queue_entry: None,
         ..waiting.clone()
     };
-    b.refused(&last_try).await;
+    b.expect_busy(&last_try).await;
     assert_eq!(a.inspect(&key).await.waiters, 0);
-    a.release(&hold, token).await;
-    c.take(&bed.attempt(&key, &profile)).await;
+
+    a.expect_released(&hold, token).await;
+    c.expect_granted(&cx.attempt(&key, &profile)).await;
 }
 
-/// Without an order newcomers may pass waiters. New shared holders would pass an exclusive one for ever, so they wait.
-pub async fn shared_newcomers_do_not_starve_an_exclusive_waiter(bed: &Bed) {
-    let [a, b, c] = bed.sidecars().await;
-    let key = bed.key();
+/// With the order `Any`, newcomers may overtake waiters. Shared newcomers still have to wait behind
+/// an exclusive waiter, because they could otherwise starve it.
+pub async fn shared_newcomers_do_not_starve_an_exclusive_waiter(cx: &CaseContext) {
+    let [a, b, c] = cx.sidecars().await;
+    let key = cx.new_key();
     let shared = || AcquireRequest {
         mode: LockMode::Shared,
         order: QueueOrder::Any,
-        ..bed.attempt(&key, &a.profile())
+        ..cx.attempt(&key, &a.profile())
     };
     let hold = shared();
-    let token = a.take(&hold).await.token;
+    let token = a.expect_granted(&hold).await.token;
+
     let waiting = AcquireRequest {
         order: QueueOrder::Any,
-        ..bed.waiter(&key, &b.profile(), Duration::from_secs(1))
+        ..cx.waiter(&key, &b.profile(), Duration::from_secs(1))
     };
-    b.refused(&waiting).await;
-    c.refused(&shared()).await;
-    a.release(&hold, token).await;
-    b.take(&waiting).await;
+    b.expect_busy(&waiting).await;
+    c.expect_busy(&shared()).await;
+
+    a.expect_released(&hold, token).await;
+    b.expect_granted(&waiting).await;
 }
 
-/// A shared waiter stays behind an earlier exclusive one, even while the key is held in shared mode.
-pub async fn shared_waiters_do_not_pass_an_exclusive_one(bed: &Bed) {
-    let [a, b, c] = bed.sidecars().await;
+/// A shared waiter stays behind an earlier exclusive one, even while the key is held in shared
+/// mode.
+pub async fn shared_waiters_do_not_overtake_an_exclusive_one(cx: &CaseContext) {
+    let [a, b, c] = cx.sidecars().await;
     let profile = a.profile();
-    needs_queue(&profile);
-    let key = bed.key();
-    let shared = |place| AcquireRequest {
+    require_queue(&profile);
+
+    let key = cx.new_key();
+    let shared = |entry| AcquireRequest {
         mode: LockMode::Shared,
-        queue_entry: place,
-        ..bed.attempt(&key, &profile)
+        queue_entry: entry,
+        ..cx.attempt(&key, &profile)
     };
     let hold = shared(None);
-    let token = a.take(&hold).await.token;
-    let exclusive = bed.waiter(&key, &profile, Duration::from_secs(1));
-    b.refused(&exclusive).await;
-    let behind = shared(waits(Duration::ZERO));
-    c.refused(&behind).await;
-    c.refused(&shared(None)).await;
-    a.release(&hold, token).await;
-    c.refused(&behind).await;
-    let token = b.take(&exclusive).await.token;
-    c.refused(&behind).await;
-    b.release(&exclusive, token).await;
-    c.take(&behind).await;
+    let token = a.expect_granted(&hold).await.token;
+
+    let exclusive = cx.waiter(&key, &profile, Duration::from_secs(1));
+    b.expect_busy(&exclusive).await;
+    let behind = shared(Some(queue_entry(Duration::ZERO)));
+    c.expect_busy(&behind).await;
+    c.expect_busy(&shared(None)).await;
+
+    a.expect_released(&hold, token).await;
+    c.expect_busy(&behind).await;
+    let token = b.expect_granted(&exclusive).await.token;
+    c.expect_busy(&behind).await;
+    b.expect_released(&exclusive, token).await;
+    c.expect_granted(&behind).await;
 }
 
-/// Shared waiters at the front hold the key together, in any order. The exclusive one behind them waits for all.
-pub async fn shared_heads_are_served_together(bed: &Bed) {
-    let [a, b, c] = bed.sidecars().await;
+/// Shared waiters at the front of the queue hold the key together, and may claim it in any order.
+/// The exclusive waiter behind them waits for all of them.
+pub async fn shared_waiters_at_the_front_are_served_together(cx: &CaseContext) {
+    let [a, b, c] = cx.sidecars().await;
     let profile = a.profile();
-    needs_queue(&profile);
-    let (key, hold, token) = bed.held_by(&a).await;
-    let waiting = |mode, age| AcquireRequest {
-        mode,
-        queue_entry: waits(Duration::from_millis(age)),
-        ..bed.attempt(&key, &profile)
+    require_queue(&profile);
+
+    let (key, hold, token) = cx.hold_new_key(&a).await;
+    let waiting = |mode, age_ms| {
+        cx.attempt(&key, &profile)
+            .with_mode(mode)
+            .queued_with_age(Duration::from_millis(age_ms))
     };
-    let heads = [
+    let shared = [
         waiting(LockMode::Shared, 900),
         waiting(LockMode::Shared, 600),
     ];
     let exclusive = waiting(LockMode::Exclusive, 300);
-    b.refused(&heads[0]).await;
-    c.refused(&heads[1]).await;
-    c.refused(&exclusive).await;
-    a.release(&hold, token).await;
-    let second = c.take(&heads[1]).await.token;
-    c.refused(&exclusive).await;
-    let first = b.take(&heads[0]).await.token;
-    c.release(&heads[1], second).await;
-    c.refused(&exclusive).await;
-    b.release(&heads[0], first).await;
-    c.take(&exclusive).await;
+
+    b.expect_busy(&shared[0]).await;
+    c.expect_busy(&shared[1]).await;
+    c.expect_busy(&exclusive).await;
+
+    a.expect_released(&hold, token).await;
+    let second = c.expect_granted(&shared[1]).await.token;
+    c.expect_busy(&exclusive).await;
+    let first = b.expect_granted(&shared[0]).await.token;
+
+    c.expect_released(&shared[1], second).await;
+    c.expect_busy(&exclusive).await;
+    b.expect_released(&shared[0], first).await;
+    c.expect_granted(&exclusive).await;
 }

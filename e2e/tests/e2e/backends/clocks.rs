@@ -1,4 +1,4 @@
-//! Sidecars whose wall clocks are wrong by weeks, on each store of the lock record.
+//! Tests each compare-and-swap store with sidecars whose wall clocks are wrong by weeks.
 
 use std::{sync::Arc, time::Duration};
 
@@ -9,30 +9,30 @@ use pawl_backends::{
     kubernetes::{Kubernetes, KubernetesConfig},
     zookeeper::{Zookeeper, ZookeeperConfig},
 };
-use pawl_e2e::server::{
-    bucket::{self, BucketServer},
-    etcd::EtcdServer,
-    zookeeper::ZookeeperServer,
+use pawl_e2e::{
+    harness::{AcquireRequestExt as _, BackendHandle, acquire_request, key, release_request},
+    server::{
+        bucket::{self, BucketServer},
+        etcd::EtcdServer,
+        zookeeper::ZookeeperServer,
+    },
 };
 use pawl_kit::clock::Clock;
 use pawl_lock::{
-    Backend, BackendToken, FencingToken, Key,
+    Backend, BackendToken, FencingToken,
     backend::{AcquireResponse, FenceResult, NewMark, ReleaseRequest, RenewResponse},
 };
 use tokio::time::{Instant, sleep};
 
-use super::{
-    etcd::bench::{self, Sidecar, attempt, on_key, release},
-    kubernetes, zookeeper,
-};
+use super::{etcd, kubernetes, zookeeper};
 
-/// Longer than a fence is kept.
+/// A skew that is longer than the lifetime of a fence.
 const SKEW_DAYS: i64 = 40;
 /// Makes the sidecars sweep about once a second.
 const UNUSED_AFTER: Duration = Duration::from_secs(2);
 const MINUTE: Duration = Duration::from_mins(1);
 
-/// A clock that runs at the right rate, and whose wall time is `days` ahead.
+/// Returns a clock that runs at the correct rate, but whose wall time is `days` ahead.
 fn skewed_clock(days: i64) -> Clock {
     let system = Clock::system();
     let boot_ms = system.boot().unix_millis() + days * 24 * 3_600 * 1_000;
@@ -40,40 +40,50 @@ fn skewed_clock(days: i64) -> Clock {
     Clock::simulated(move || system.now().saturating_add(offset))
 }
 
-/// Everything that `writer` stores stays valid for `reader`, who also sweeps.
-async fn assert_records_survive(name: &str, writer: &Sidecar, reader: &Sidecar) {
-    let on_own_key = |kind, ttl| on_key(&format!("{name}/{kind}"), attempt(ttl));
+/// Asserts that everything `writer` stores stays valid for `reader`, even though `reader` also
+/// sweeps.
+async fn assert_records_survive(name: &str, writer: &BackendHandle, reader: &BackendHandle) {
+    let attempt = |kind: &str| acquire_request(&format!("{name}/{kind}"));
+    let short_ttl = Duration::from_secs(5);
 
-    // The fence is the writer's first call, so it cannot rely on an earlier one for the time.
-    let fenced = Key::try_new(&format!("{name}/fenced")).unwrap();
+    // The fence call is the writer's first, so it cannot rely on an earlier call to learn the
+    // server's time.
+    let fenced = key(&format!("{name}/fenced"));
     let highest = FencingToken::try_new(2_048).unwrap();
     writer.backend.fence(&fenced, highest).await.unwrap();
 
-    let job = on_own_key("job", 60);
-    let granted = writer.take(&job).await;
+    let job = attempt("job");
+    let granted = writer.expect_granted(&job).await;
     let mark = NewMark {
         hold: job.hold,
         token: highest,
         keep: MINUTE,
     };
     writer.backend.mark(&job.key, Some(mark)).await.unwrap();
-    writer.let_go(&job, granted).await;
+    writer.expect_released(&job, granted.token).await;
 
-    let min_hold = on_own_key("min-hold", 60);
+    let min_hold = attempt("min-hold");
+    let granted = writer.expect_granted(&min_hold).await;
     let early_release = ReleaseRequest {
         remaining_min_hold: MINUTE,
-        ..release(&min_hold, writer.take(&min_hold).await)
+        ..release_request(&min_hold, granted.token)
     };
     writer.backend.release(&early_release).await.unwrap();
 
     // Several sweeps pass while only a heartbeat renews this hold.
-    let held = on_own_key("held", 5);
-    let granted = writer.take(&held).await;
+    let held = attempt("held").with_ttl(short_ttl);
+    let granted = writer.expect_granted(&held).await;
     let start = Instant::now();
     while start.elapsed() < UNUSED_AFTER * 4 {
-        let renewed = writer.renew(&held, granted).await.unwrap();
-        assert_ne!(renewed, RenewResponse::NotOwner, "{name}: the lease ended");
-        reader.refused(&on_own_key("held", 5)).await;
+        let renewed = writer.renew(&held, granted.token).await;
+        assert_ne!(
+            renewed,
+            RenewResponse::NotOwner,
+            "{name}: the hold was lost"
+        );
+        reader
+            .expect_busy(&attempt("held").with_ttl(short_ttl))
+            .await;
         sleep(Duration::from_millis(500)).await;
     }
 
@@ -81,34 +91,35 @@ async fn assert_records_survive(name: &str, writer: &Sidecar, reader: &Sidecar) 
     assert_eq!(stale.unwrap(), FenceResult::Stale { highest }, "{name}");
     let mark = reader.backend.mark(&job.key, None).await.unwrap();
     assert!(mark.is_some(), "{name}: the mark is gone");
-    let acquired = reader.ask(&on_own_key("min-hold", 60)).await.unwrap();
+    let acquired = reader.acquire(&attempt("min-hold")).await;
     assert!(
         matches!(acquired, AcquireResponse::Busy(_)),
-        "{name}: minHold"
+        "{name}: the minHold has ended early"
     );
     assert_token_is_current(granted.token);
 }
 
-/// A token that is far from the server's time would fall if the server lost its data.
+/// Asserts that a token is close to the true time. Otherwise tokens could decrease after the server
+/// loses its data.
 fn assert_token_is_current(token: BackendToken) {
     let now_ms = Clock::system().wall().unix_millis().unsigned_abs();
     let error = Duration::from_millis(token.get().abs_diff(now_ms));
     assert!(error < MINUTE, "the token is off by {error:?}");
 }
 
-async fn wrong_clocks_change_nothing<B: Backend>(open: impl Fn(Clock) -> B) {
-    let start = |days| Sidecar::of(Arc::new(open(skewed_clock(days))));
-    let right = start(0);
+async fn assert_wrong_clocks_are_harmless<B: Backend>(open: impl Fn(Clock) -> B) {
+    let start = |days| BackendHandle::spawn(Arc::new(open(skewed_clock(days))));
+    let correct = start(0);
     let behind = start(-SKEW_DAYS);
     let ahead = start(SKEW_DAYS);
 
     tokio::join!(
-        assert_records_survive("behind", &behind, &right),
-        assert_records_survive("right", &right, &ahead),
+        assert_records_survive("behind", &behind, &correct),
+        assert_records_survive("right", &correct, &ahead),
         assert_records_survive("ahead", &ahead, &behind),
     );
 
-    for (sidecar, is_wrong) in [(right, false), (behind, true), (ahead, true)] {
+    for (sidecar, is_wrong) in [(correct, false), (behind, true), (ahead, true)] {
         let findings = sidecar.backend.check().await.unwrap();
         let mut reasons = findings.iter().map(|finding| finding.reason);
         assert_eq!(reasons.any(|reason| reason == "ClockImplausible"), is_wrong);
@@ -122,11 +133,11 @@ fn scope() -> Scope {
 #[tokio::test]
 async fn on_etcd() {
     let server = EtcdServer::start();
-    wrong_clocks_change_nothing(|clock| {
+    assert_wrong_clocks_are_harmless(|clock| {
         let config = EtcdConfig {
             clock,
             unused_after: UNUSED_AFTER,
-            ..bench::config(server.url())
+            ..etcd::fixture::config(server.url())
         };
         Etcd::open(config).unwrap()
     })
@@ -136,7 +147,7 @@ async fn on_etcd() {
 #[tokio::test]
 async fn on_zookeeper() {
     let server = ZookeeperServer::start(Duration::from_millis(500));
-    wrong_clocks_change_nothing(|clock| {
+    assert_wrong_clocks_are_harmless(|clock| {
         Zookeeper::open(ZookeeperConfig {
             clock,
             unused_after: UNUSED_AFTER,
@@ -148,8 +159,9 @@ async fn on_zookeeper() {
 
 #[tokio::test]
 async fn on_kubernetes() {
-    let namespace = kubernetes::bench::Bench::new(kubernetes::bench::shared()).await;
-    wrong_clocks_change_nothing(|clock| {
+    let namespace =
+        kubernetes::fixture::TestNamespace::new(kubernetes::fixture::shared_server()).await;
+    assert_wrong_clocks_are_harmless(|clock| {
         Kubernetes::open(KubernetesConfig {
             clock,
             unused_after: UNUSED_AFTER,
@@ -163,7 +175,7 @@ async fn on_kubernetes() {
 async fn on_a_bucket() {
     // MinIO has no conditional deletes, so nothing would be swept there.
     let server = BucketServer::seaweed();
-    wrong_clocks_change_nothing(|clock| {
+    assert_wrong_clocks_are_harmless(|clock| {
         Bucket::open(BucketConfig {
             clock,
             unused_after: UNUSED_AFTER,

@@ -1,10 +1,11 @@
-//! Tests of the backend `etcd` with members, answers and logins that fail, on real servers.
+//! Tests of the `etcd` backend on real servers, with failing members, lost responses and invalid
+//! logins.
 
-pub(super) mod bench;
+mod auth_tokens;
+mod call_counts;
 mod cluster;
-mod counts;
+mod config_errors;
+pub(crate) mod fixture;
 mod records;
-mod refusals;
 mod server;
-mod tokens;
 mod waiters;

@@ -1,13 +1,12 @@
-//! The backend `postgres` on real servers, beyond what the conformance suite asks of every backend. The ids are those of
-//! the fault table of the tests.
+//! Tests of the `postgres` backend on real servers, in addition to the conformance suite.
 
 mod cluster;
+mod fixture;
 mod heartbeats;
-mod helpers;
 mod holds;
 mod limits;
 mod recovery;
 mod sessions;
 mod setup;
-mod silence;
+mod silent_connections;
 mod tls;

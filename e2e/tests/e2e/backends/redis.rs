@@ -1,21 +1,21 @@
-//! Faults of a Redis server, as the backend `redis` alone shows them, on real servers. Those that need a slot's deadline are
-//! tried on whole sidecars.
+//! Tests of the `redis` backend on real servers, mostly with injected faults. Tests that depend on
+//! the deadline of a slot use sidecar processes.
 
-mod bench;
+mod call_counts;
 mod cluster;
 mod commands;
-mod confirmation;
 mod connections;
-mod counts;
 mod errors;
+mod fixture;
 mod formats;
 mod memory;
-mod places;
+mod queue_entries;
 mod reference;
 mod replicas;
 mod scripts;
 mod security;
 mod sentinel;
-mod silence;
+mod silent_connections;
 mod socket;
 mod state;
+mod wait_replicas;

@@ -1,6 +1,6 @@
-//! Tests the backend `zookeeper` with real servers while a server, the network or the configuration is at fault.
+//! Tests of the `zookeeper` backend on real servers, with failing servers, network faults and
+//! invalid configurations.
 
-mod bench;
 mod config;
 pub(crate) mod fixture;
 mod leases;

@@ -5,7 +5,7 @@ use std::{sync::Arc, time::Duration};
 use futures::future::BoxFuture;
 use pawl_backends::{Scope, bucket::Bucket};
 use pawl_e2e::{
-    conformance::{Server, Traits},
+    conformance::{ServerCapabilities, TestServer},
     server::{
         bucket::{BucketServer, config},
         proxy::Proxy,
@@ -15,23 +15,24 @@ use pawl_lock::Backend;
 use rustix::process::Signal;
 
 /// A server behind a proxy.
-struct Fixture {
+struct BucketFixture {
     /// The runtime of the proxy.
     runtime: Option<tokio::runtime::Runtime>,
     proxy: Proxy,
     server: Arc<BucketServer>,
 }
 
-impl Fixture {
-    /// Starts the proxy.
+impl BucketFixture {
+    /// Starts MinIO and the proxy.
     fn start() -> Self {
         let server = Arc::new(BucketServer::minio(None));
         let runtime = tokio::runtime::Builder::new_multi_thread()
             .worker_threads(1)
             .enable_all()
             .build()
-            .expect("the runtime can be created");
+            .expect("a runtime can be created");
         let proxy = runtime.block_on(Proxy::start(server.port()));
+
         Self {
             runtime: Some(runtime),
             proxy,
@@ -40,34 +41,35 @@ impl Fixture {
     }
 }
 
-impl Drop for Fixture {
+impl Drop for BucketFixture {
     fn drop(&mut self) {
-        // A runtime must not be dropped within another one in a way that blocks, so it shuts down in the background.
+        // The fixture may be dropped inside another runtime, where a blocking shutdown would panic.
         if let Some(runtime) = self.runtime.take() {
             runtime.shutdown_background();
         }
     }
 }
 
-impl Server for Fixture {
+impl TestServer for BucketFixture {
     fn connect<'a>(&'a self, scope: &'a Scope) -> BoxFuture<'a, Arc<dyn Backend>> {
         let backend = Bucket::open(config(self.proxy.port(), scope));
         Box::pin(async { Arc::new(backend) as Arc<dyn Backend> })
     }
 
-    fn traits(&self) -> Traits {
-        Traits {
+    fn capabilities(&self) -> ServerCapabilities {
+        ServerCapabilities {
             holds_expire: true,
-            // Another sidecar must observe the hold unchanged for its ttl, counted from its first look.
-            death_seen_within: Duration::from_secs(6),
+            // Another sidecar must see the hold unchanged for a whole ttl, counted from its first
+            // read.
+            max_expiry_delay: Duration::from_secs(6),
             can_pause: true,
             can_restart: true,
             survives_restart: true,
-            can_cut: true,
+            can_cut_connections: true,
         }
     }
 
-    fn notifies(&self) -> bool {
+    fn sends_notifications(&self) -> bool {
         false
     }
 
@@ -84,24 +86,24 @@ impl Server for Fixture {
         Box::pin(async move {
             tokio::task::spawn_blocking(move || server.crash_and_restart())
                 .await
-                .expect("it starts again");
+                .expect("the server should restart");
         })
     }
 
-    fn cut(&self) -> BoxFuture<'_, ()> {
+    fn cut_connections(&self) -> BoxFuture<'_, ()> {
         Box::pin(async { self.proxy.cut() })
     }
 }
 
-fn start() -> Arc<dyn Server> {
-    Arc::new(Fixture::start())
+fn start() -> Arc<dyn TestServer> {
+    Arc::new(BucketFixture::start())
 }
 
 pawl_e2e::conformance!(start, except "it does not notify waiters": [
-    events::a_waiter_is_notified_of_its_turn,
+    events::a_release_wakes_the_first_waiter,
     events::shared_waiters_are_notified_together,
-    events::an_abandoned_place_passes_the_turn_on,
+    events::abandoning_the_first_waiter_wakes_the_second,
     events::a_holder_is_notified_of_a_waiter,
-    hammer::waiters_under_fire_are_all_served,
-    faults::hints_come_again_after_a_cut,
+    contention::all_waiters_are_served_under_load,
+    faults::hints_resume_after_connections_are_cut,
 ]);

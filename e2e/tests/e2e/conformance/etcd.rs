@@ -1,4 +1,4 @@
-//! The conformance suite on the backend `etcd`.
+//! Runs the conformance suite on the backend `etcd`, with one member and with three.
 
 use std::{sync::Arc, time::Duration};
 
@@ -8,7 +8,7 @@ use pawl_backends::{
     etcd::{Etcd, EtcdConfig},
 };
 use pawl_e2e::{
-    conformance::{Server, Traits},
+    conformance::{ServerCapabilities, TestServer},
     server::{
         etcd::{EtcdServer, cluster::EtcdCluster},
         proxy::Proxy,
@@ -17,21 +17,22 @@ use pawl_e2e::{
 use pawl_kit::clock::Clock;
 use pawl_lock::Backend;
 
-struct Fixture {
-    /// Where the proxies run.
+/// A cluster with a proxy in front of each member.
+struct EtcdFixture {
+    /// The runtime of the proxies.
     runtime: Option<tokio::runtime::Runtime>,
     proxies: Vec<Proxy>,
     cluster: Arc<EtcdCluster>,
 }
 
-impl Fixture {
-    fn start(members: usize) -> Arc<dyn Server> {
+impl EtcdFixture {
+    fn start(members: usize) -> Arc<dyn TestServer> {
         let cluster = EtcdCluster::start(members);
         let runtime = tokio::runtime::Builder::new_multi_thread()
             .worker_threads(1)
             .enable_all()
             .build()
-            .expect("a runtime can be made");
+            .expect("a runtime can be created");
         let proxies = runtime.block_on(async {
             let mut proxies = Vec::new();
             for member in cluster.members() {
@@ -39,6 +40,7 @@ impl Fixture {
             }
             proxies
         });
+
         Arc::new(Self {
             runtime: Some(runtime),
             proxies,
@@ -47,33 +49,33 @@ impl Fixture {
     }
 }
 
-impl Drop for Fixture {
+impl Drop for EtcdFixture {
     fn drop(&mut self) {
-        // May be dropped within another runtime, where this one's end must not be waited for.
+        // The fixture may be dropped inside another runtime, where a blocking shutdown would panic.
         if let Some(runtime) = self.runtime.take() {
             runtime.shutdown_background();
         }
     }
 }
 
-impl Server for Fixture {
+impl TestServer for EtcdFixture {
     fn connect<'a>(&'a self, scope: &'a Scope) -> BoxFuture<'a, Arc<dyn Backend>> {
         let url = |proxy: &Proxy| format!("http://127.0.0.1:{}", proxy.port());
         let urls = self.proxies.iter().map(url).collect();
         let config = EtcdConfig::new(urls, scope.clone(), Clock::system());
-        let backend: Arc<dyn Backend> = Arc::new(Etcd::open(config).expect("they are URLs"));
+        let backend: Arc<dyn Backend> = Arc::new(Etcd::open(config).expect("valid URLs"));
         Box::pin(async { backend })
     }
 
-    fn traits(&self) -> Traits {
-        Traits {
+    fn capabilities(&self) -> ServerCapabilities {
+        ServerCapabilities {
             holds_expire: true,
-            // The lease ends within a second of its time. From then on the record of the holder counts.
-            death_seen_within: Duration::from_secs(4),
+            // Allows for the heartbeat and the holder's record to expire after the ttl.
+            max_expiry_delay: Duration::from_secs(4),
             can_pause: true,
             can_restart: true,
             survives_restart: true,
-            can_cut: true,
+            can_cut_connections: true,
         }
     }
 
@@ -90,17 +92,17 @@ impl Server for Fixture {
         Box::pin(async move {
             tokio::task::spawn_blocking(move || cluster.crash_and_restart_all())
                 .await
-                .expect("it starts again");
+                .expect("the server should restart");
         })
     }
 
-    fn cut(&self) -> BoxFuture<'_, ()> {
+    fn cut_connections(&self) -> BoxFuture<'_, ()> {
         Box::pin(async { self.proxies.iter().for_each(Proxy::cut) })
     }
 }
 
-fn start() -> Arc<dyn Server> {
-    Fixture::start(1)
+fn start() -> Arc<dyn TestServer> {
+    EtcdFixture::start(1)
 }
 
 pawl_e2e::conformance!(start);
@@ -108,8 +110,8 @@ pawl_e2e::conformance!(start);
 mod three_members {
     use super::*;
 
-    fn start() -> Arc<dyn Server> {
-        Fixture::start(3)
+    fn start() -> Arc<dyn TestServer> {
+        EtcdFixture::start(3)
     }
 
     pawl_e2e::conformance!(start);

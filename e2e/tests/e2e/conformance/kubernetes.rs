@@ -2,11 +2,10 @@
 
 use std::{sync::Arc, time::Duration};
 
-use crate::backends::kubernetes::fixture::{NAMESPACE, config, least_access};
 use futures::future::BoxFuture;
 use pawl_backends::{Scope, kubernetes::Kubernetes};
 use pawl_e2e::{
-    conformance::{Server, Traits},
+    conformance::{ServerCapabilities, TestServer},
     server::{
         kubernetes::{Account, KubernetesServer},
         proxy::Proxy,
@@ -14,8 +13,10 @@ use pawl_e2e::{
 };
 use pawl_lock::Backend;
 
+use crate::backends::kubernetes::fixture::{NAMESPACE, config, sidecar_permissions};
+
 /// A server, and an account with the permissions of a sidecar.
-struct Fixture {
+struct KubernetesFixture {
     /// The runtime of the proxy.
     runtime: Option<tokio::runtime::Runtime>,
     proxy: Proxy,
@@ -23,17 +24,18 @@ struct Fixture {
     server: Arc<KubernetesServer>,
 }
 
-impl Fixture {
-    /// Starts the proxy.
+impl KubernetesFixture {
+    /// Starts the API server and the proxy, and creates the account.
     fn start() -> Self {
         let server = Arc::new(KubernetesServer::start());
         let runtime = tokio::runtime::Builder::new_multi_thread()
             .worker_threads(1)
             .enable_all()
             .build()
-            .expect("the runtime can be created");
-        let account = runtime.block_on(server.account(NAMESPACE, "app", &least_access()));
+            .expect("a runtime can be created");
+        let account = runtime.block_on(server.account(NAMESPACE, "app", &sidecar_permissions()));
         let proxy = runtime.block_on(Proxy::start(server.port()));
+
         Self {
             runtime: Some(runtime),
             proxy,
@@ -43,16 +45,16 @@ impl Fixture {
     }
 }
 
-impl Drop for Fixture {
+impl Drop for KubernetesFixture {
     fn drop(&mut self) {
-        // A runtime must not be dropped within another one in a way that blocks, so it shuts down in the background.
+        // The fixture may be dropped inside another runtime, where a blocking shutdown would panic.
         if let Some(runtime) = self.runtime.take() {
             runtime.shutdown_background();
         }
     }
 }
 
-impl Server for Fixture {
+impl TestServer for KubernetesFixture {
     fn connect<'a>(&'a self, scope: &'a Scope) -> BoxFuture<'a, Arc<dyn Backend>> {
         let mut access = self.server.config_of(&self.account);
         let url = format!("https://127.0.0.1:{}", self.proxy.port());
@@ -61,15 +63,16 @@ impl Server for Fixture {
         Box::pin(async { Arc::new(backend) as Arc<dyn Backend> })
     }
 
-    fn traits(&self) -> Traits {
-        Traits {
+    fn capabilities(&self) -> ServerCapabilities {
+        ServerCapabilities {
             holds_expire: true,
-            // Another sidecar must observe the hold unchanged for its ttl, counted from its first look.
-            death_seen_within: Duration::from_secs(6),
+            // Another sidecar must see the hold unchanged for a whole ttl, counted from its first
+            // read.
+            max_expiry_delay: Duration::from_secs(6),
             can_pause: true,
             can_restart: true,
             survives_restart: true,
-            can_cut: true,
+            can_cut_connections: true,
         }
     }
 
@@ -86,17 +89,17 @@ impl Server for Fixture {
         Box::pin(async move {
             tokio::task::spawn_blocking(move || server.crash_and_restart())
                 .await
-                .expect("it starts again");
+                .expect("the server should restart");
         })
     }
 
-    fn cut(&self) -> BoxFuture<'_, ()> {
+    fn cut_connections(&self) -> BoxFuture<'_, ()> {
         Box::pin(async { self.proxy.cut() })
     }
 }
 
-fn start() -> Arc<dyn Server> {
-    Arc::new(Fixture::start())
+fn start() -> Arc<dyn TestServer> {
+    Arc::new(KubernetesFixture::start())
 }
 
 pawl_e2e::conformance!(start);

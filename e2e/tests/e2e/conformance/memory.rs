@@ -4,44 +4,44 @@ use std::{sync::Arc, time::Duration};
 
 use futures::future::BoxFuture;
 use pawl_backends::{Scope, memory::MemoryStore};
-use pawl_e2e::conformance::{Server, Traits};
+use pawl_e2e::conformance::{ServerCapabilities, TestServer};
 use pawl_kit::clock::Clock;
 use pawl_lock::Backend;
 
-struct MemoryServer(MemoryStore);
+struct MemoryFixture(MemoryStore);
 
-fn start() -> Arc<dyn Server> {
-    Arc::new(MemoryServer(MemoryStore::new(Clock::system())))
+fn start() -> Arc<dyn TestServer> {
+    Arc::new(MemoryFixture(MemoryStore::new(Clock::system())))
 }
 
-impl Server for MemoryServer {
+impl TestServer for MemoryFixture {
     fn connect<'a>(&'a self, scope: &'a Scope) -> BoxFuture<'a, Arc<dyn Backend>> {
         Box::pin(async { Arc::new(self.0.connect(scope)) as Arc<dyn Backend> })
     }
 
-    fn traits(&self) -> Traits {
-        Traits {
+    fn capabilities(&self) -> ServerCapabilities {
+        ServerCapabilities {
             holds_expire: true,
-            death_seen_within: Duration::ZERO,
+            max_expiry_delay: Duration::ZERO,
             can_pause: false,
             can_restart: false,
             survives_restart: false,
-            can_cut: false,
+            can_cut_connections: false,
         }
     }
 }
 
 pawl_e2e::conformance!(start,
     except "its server cannot be restarted": [
-        faults::tokens_climb_across_a_restart,
-        faults::holds_and_a_restart,
+        faults::tokens_increase_across_a_restart,
+        faults::a_hold_survives_a_restart_or_is_reported_lost,
     ],
     except "its server cannot be paused": [
         faults::calls_work_again_after_a_pause,
-        faults::a_call_that_was_given_up_in_a_pause_never_holds,
+        faults::a_call_cancelled_during_a_pause_never_holds,
     ],
     except "connections to its server cannot be cut": [
-        faults::connections_cut_under_fire,
-        faults::hints_come_again_after_a_cut,
+        faults::connections_cut_under_load,
+        faults::hints_resume_after_connections_are_cut,
     ],
 );

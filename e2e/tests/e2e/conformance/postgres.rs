@@ -1,5 +1,5 @@
-//! Runs the conformance suite on the backend `postgres`: both modes with a direct connection, and mode Row with a
-//! transaction pooler.
+//! Runs the conformance suite on the backend `postgres`: in both modes with a direct connection,
+//! and in Row mode behind a transaction pooler.
 
 use std::{sync::Arc, time::Duration};
 
@@ -9,7 +9,7 @@ use pawl_backends::{
     postgres::{Postgres, PostgresMode},
 };
 use pawl_e2e::{
-    conformance::{Server, Traits},
+    conformance::{ServerCapabilities, TestServer},
     server::{
         pgbouncer::PgBouncer,
         postgres::{PostgresOptions, PostgresServer, config},
@@ -19,13 +19,13 @@ use pawl_lock::Backend;
 
 struct PostgresFixture {
     mode: PostgresMode,
-    /// Declared before the server, so that it ends first.
+    /// Declared before the server, so that it is dropped first.
     pooler: Option<PgBouncer>,
     server: Arc<PostgresServer>,
 }
 
 impl PostgresFixture {
-    fn start(mode: PostgresMode) -> Arc<dyn Server> {
+    fn start(mode: PostgresMode) -> Arc<dyn TestServer> {
         Arc::new(Self {
             mode,
             pooler: None,
@@ -33,7 +33,7 @@ impl PostgresFixture {
         })
     }
 
-    fn pooled() -> Arc<dyn Server> {
+    fn start_with_pooler() -> Arc<dyn TestServer> {
         let server = PostgresServer::start(PostgresOptions::default());
         Arc::new(Self {
             mode: PostgresMode::Row,
@@ -43,7 +43,7 @@ impl PostgresFixture {
     }
 }
 
-impl Server for PostgresFixture {
+impl TestServer for PostgresFixture {
     fn connect<'a>(&'a self, scope: &'a Scope) -> BoxFuture<'a, Arc<dyn Backend>> {
         let url = self
             .pooler
@@ -53,19 +53,19 @@ impl Server for PostgresFixture {
         Box::pin(async { Arc::new(Postgres::new(config)) as Arc<dyn Backend> })
     }
 
-    fn traits(&self) -> Traits {
-        Traits {
+    fn capabilities(&self) -> ServerCapabilities {
+        ServerCapabilities {
             holds_expire: true,
-            death_seen_within: Duration::from_secs(1),
+            max_expiry_delay: Duration::from_secs(1),
             can_pause: true,
             can_restart: true,
             survives_restart: true,
-            can_cut: true,
+            can_cut_connections: true,
         }
     }
 
-    /// A transaction pooler passes no notifications on.
-    fn notifies(&self) -> bool {
+    /// A transaction pooler does not forward notifications.
+    fn sends_notifications(&self) -> bool {
         self.pooler.is_none()
     }
 
@@ -79,19 +79,20 @@ impl Server for PostgresFixture {
 
     fn restart(&self) -> BoxFuture<'_, ()> {
         let server = Arc::clone(&self.server);
-        beside(move || {
-            // Mode Advisory commits asynchronously. This writes its commits to disk at once.
+        run_blocking(move || {
+            // Advisory mode commits asynchronously, so force those commits to disk first.
             server.sql("SELECT pg_switch_wal()");
             server.crash_and_restart();
-            // Skips the waiting time after a crash, which has its own tests (`postgres/recovery.rs`).
+
+            // Skip the recovery pause, which has its own tests in `backends/postgres/recovery.rs`.
             server.sql("SELECT pawl.enter_epoch(0)");
             server.sql("UPDATE pawl.epochs SET quiet_until = clock_timestamp()");
         })
     }
 
-    fn cut(&self) -> BoxFuture<'_, ()> {
+    fn cut_connections(&self) -> BoxFuture<'_, ()> {
         let server = Arc::clone(&self.server);
-        beside(move || {
+        run_blocking(move || {
             server.sql(
                 "SELECT pg_terminate_backend(pid) FROM pg_stat_activity \
                  WHERE backend_type = 'client backend' AND pid <> pg_backend_pid()",
@@ -101,18 +102,18 @@ impl Server for PostgresFixture {
 }
 
 /// Runs blocking work on another thread, so that the case's sidecars can react to it.
-fn beside(work: impl FnOnce() + Send + 'static) -> BoxFuture<'static, ()> {
+fn run_blocking(work: impl FnOnce() + Send + 'static) -> BoxFuture<'static, ()> {
     Box::pin(async {
         tokio::task::spawn_blocking(work)
             .await
-            .expect("the server does as it is told");
+            .expect("the blocking work should not panic");
     })
 }
 
 mod advisory {
     use super::*;
 
-    fn start() -> Arc<dyn Server> {
+    fn start() -> Arc<dyn TestServer> {
         PostgresFixture::start(PostgresMode::Advisory)
     }
 
@@ -122,27 +123,27 @@ mod advisory {
 mod row {
     use super::*;
 
-    fn start() -> Arc<dyn Server> {
+    fn start() -> Arc<dyn TestServer> {
         PostgresFixture::start(PostgresMode::Row)
     }
 
     pawl_e2e::conformance!(start);
 }
 
-/// Through a pooler with fewer connections than sidecars.
+/// Runs the suite through a pooler that has fewer connections than there are sidecars.
 mod row_behind_pgbouncer {
     use super::*;
 
-    fn start() -> Arc<dyn Server> {
-        PostgresFixture::pooled()
+    fn start() -> Arc<dyn TestServer> {
+        PostgresFixture::start_with_pooler()
     }
 
     pawl_e2e::conformance!(start, except "it does not notify waiters": [
-        events::a_waiter_is_notified_of_its_turn,
+        events::a_release_wakes_the_first_waiter,
         events::shared_waiters_are_notified_together,
-        events::an_abandoned_place_passes_the_turn_on,
+        events::abandoning_the_first_waiter_wakes_the_second,
         events::a_holder_is_notified_of_a_waiter,
-        hammer::waiters_under_fire_are_all_served,
-        faults::hints_come_again_after_a_cut,
+        contention::all_waiters_are_served_under_load,
+        faults::hints_resume_after_connections_are_cut,
     ]);
 }

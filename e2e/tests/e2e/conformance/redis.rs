@@ -1,5 +1,5 @@
-//! Runs the conformance suite on the backend `redis`: all cases with servers without persistence, and the restart cases
-//! also with an append-only file.
+//! Runs the conformance suite on the backend `redis`. All cases run on servers without persistence,
+//! and the restart cases also run with an append-only file.
 
 use std::{sync::Arc, time::Duration};
 
@@ -9,45 +9,45 @@ use pawl_backends::{
     redis::{Redis, RedisConfig},
 };
 use pawl_e2e::{
-    conformance::{Server, Traits},
+    conformance::{ServerCapabilities, TestServer},
     server::redis::{RedisOptions, RedisServer},
 };
 use pawl_lock::Backend;
 
 mod topologies;
 
-struct Fixture {
+struct RedisFixture {
     server: RedisServer,
     appendonly: bool,
 }
 
-fn start() -> Arc<dyn Server> {
-    with(false)
+fn start() -> Arc<dyn TestServer> {
+    start_fixture(false)
 }
 
-fn with(appendonly: bool) -> Arc<dyn Server> {
+fn start_fixture(appendonly: bool) -> Arc<dyn TestServer> {
     let server = RedisServer::start(RedisOptions {
         appendonly,
         ..RedisOptions::default()
     });
-    Arc::new(Fixture { server, appendonly })
+    Arc::new(RedisFixture { server, appendonly })
 }
 
-impl Server for Fixture {
+impl TestServer for RedisFixture {
     fn connect<'a>(&'a self, scope: &'a Scope) -> BoxFuture<'a, Arc<dyn Backend>> {
         let config = RedisConfig::new(self.server.url());
         let backend = Redis::new(config, scope.clone(), rand::random()).expect("a valid URL");
         Box::pin(async { Arc::new(backend) as Arc<dyn Backend> })
     }
 
-    fn traits(&self) -> Traits {
-        Traits {
+    fn capabilities(&self) -> ServerCapabilities {
+        ServerCapabilities {
             holds_expire: true,
-            death_seen_within: Duration::ZERO,
+            max_expiry_delay: Duration::ZERO,
             can_pause: true,
             can_restart: true,
             survives_restart: self.appendonly,
-            can_cut: true,
+            can_cut_connections: true,
         }
     }
 
@@ -65,7 +65,7 @@ impl Server for Fixture {
         Box::pin(async {})
     }
 
-    fn cut(&self) -> BoxFuture<'_, ()> {
+    fn cut_connections(&self) -> BoxFuture<'_, ()> {
         self.server.kill_clients();
         Box::pin(async {})
     }
@@ -74,24 +74,24 @@ impl Server for Fixture {
 pawl_e2e::conformance!(start);
 
 mod appendonly {
-    use super::{Arc, Server, with};
+    use super::{Arc, TestServer, start_fixture};
 
-    fn start() -> Arc<dyn Server> {
-        with(true)
+    fn start() -> Arc<dyn TestServer> {
+        start_fixture(true)
     }
 
-    pawl_e2e::conformance!(@own start;
-        faults::tokens_climb_across_a_restart,
-        faults::holds_and_a_restart,
+    pawl_e2e::conformance!(@dedicated start;
+        faults::tokens_increase_across_a_restart,
+        faults::a_hold_survives_a_restart_or_is_reported_lost,
     );
 }
 
-/// A primary that Sentinels name.
+/// Runs the suite on a primary that is discovered through Sentinels.
 mod behind_sentinels {
     pawl_e2e::conformance!(super::topologies::behind_sentinels);
 }
 
-/// The nodes of a Redis Cluster.
+/// Runs the suite on a Redis Cluster.
 mod on_a_cluster {
     pawl_e2e::conformance!(super::topologies::on_a_cluster);
 }

@@ -8,44 +8,46 @@ use pawl_backends::{
     redlock::{Redlock, RedlockConfig},
 };
 use pawl_e2e::{
-    conformance::{Server, Traits},
+    conformance::{ServerCapabilities, TestServer},
     server::{redis::RedisServer, redlock::RedisNodes},
 };
 use pawl_kit::clock::Clock;
 use pawl_lock::{Backend, Ttl};
 
-struct Fixture(RedisNodes);
+struct RedlockFixture(RedisNodes);
 
-fn start() -> Arc<dyn Server> {
-    Arc::new(Fixture(RedisNodes::start(5)))
+fn start() -> Arc<dyn TestServer> {
+    Arc::new(RedlockFixture(RedisNodes::start(5)))
 }
 
-impl Server for Fixture {
+impl TestServer for RedlockFixture {
     fn connect<'a>(&'a self, scope: &'a Scope) -> BoxFuture<'a, Arc<dyn Backend>> {
         Box::pin(async move {
             let config = RedlockConfig {
-                // The cases never restart a single node, so the shortest ttl is sufficient and avoids a wait of
-                // minutes.
+                // A node counts only after it has been up for `max_ttl`. The cases never restart a
+                // single node, so the smallest value is safe and avoids minutes of waiting.
                 max_ttl: Ttl::MIN,
                 node_timeout: Some(Duration::from_secs(2)),
                 ..RedlockConfig::new(self.0.urls())
             };
             let backend = Redlock::new(config, scope.clone(), rand::random(), Clock::system())
                 .expect("valid nodes");
-            // Opens the connections, because a short ttl leaves little time for an answer.
+
+            // Open the connections now, because a short ttl leaves little time for the first
+            // response.
             drop(backend.check().await);
             Arc::new(backend) as Arc<dyn Backend>
         })
     }
 
-    fn traits(&self) -> Traits {
-        Traits {
+    fn capabilities(&self) -> ServerCapabilities {
+        ServerCapabilities {
             holds_expire: true,
-            death_seen_within: Duration::ZERO,
+            max_expiry_delay: Duration::ZERO,
             can_pause: true,
             can_restart: true,
             survives_restart: false,
-            can_cut: true,
+            can_cut_connections: true,
         }
     }
 
@@ -62,7 +64,7 @@ impl Server for Fixture {
         Box::pin(async {})
     }
 
-    fn cut(&self) -> BoxFuture<'_, ()> {
+    fn cut_connections(&self) -> BoxFuture<'_, ()> {
         self.0.iter().for_each(RedisServer::kill_clients);
         Box::pin(async {})
     }
@@ -70,17 +72,17 @@ impl Server for Fixture {
 
 pawl_e2e::conformance!(start,
     except "it has no queue": [
-        ending::release_leaves_the_next_in_its_place,
-        ending::abandon_gives_up_a_place,
-        events::an_abandoned_place_passes_the_turn_on,
-        events::calls_tell_the_oldest_waiter,
-        hammer::waiters_under_fire_are_all_served,
+        release::release_queues_the_next_attempt_behind_older_waiters,
+        release::abandon_removes_a_queue_entry,
+        events::abandoning_the_first_waiter_wakes_the_second,
+        events::responses_report_the_oldest_waiter,
+        contention::all_waiters_are_served_under_load,
         queue::fifo_serves_in_the_order_of_arrival,
-        queue::fifo_dates_places_back,
+        queue::fifo_backdates_queue_entries,
         queue::fifo_keeps_newcomers_behind_waiters,
-        queue::a_dead_place_does_not_block,
-        queue::a_try_gives_up_the_place,
-        queue::shared_waiters_do_not_pass_an_exclusive_one,
-        queue::shared_heads_are_served_together,
+        queue::a_dead_waiter_does_not_block_the_queue,
+        queue::a_try_lock_removes_the_queue_entry,
+        queue::shared_waiters_do_not_overtake_an_exclusive_one,
+        queue::shared_waiters_at_the_front_are_served_together,
     ],
 );

@@ -1,12 +1,12 @@
-//! The conformance suite on the backend `zookeeper`, on a real server.
+//! Runs the conformance suite on the backend `zookeeper`, with a single server and with an
+//! ensemble.
 
 use std::{sync::Arc, time::Duration};
 
-use crate::backends::zookeeper::fixture::config;
 use futures::future::BoxFuture;
 use pawl_backends::{Scope, zookeeper::Zookeeper};
 use pawl_e2e::{
-    conformance::{Server, Traits},
+    conformance::{ServerCapabilities, TestServer},
     server::{
         proxy::Proxy,
         zookeeper::{ZookeeperServer, ensemble::ZookeeperEnsemble},
@@ -14,22 +14,25 @@ use pawl_e2e::{
 };
 use pawl_lock::Backend;
 
+use crate::backends::zookeeper::fixture::config;
+
 const TICK: Duration = Duration::from_millis(500);
 
-enum Servers {
-    One(ZookeeperServer),
-    Three(ZookeeperEnsemble),
+enum Deployment {
+    Standalone(ZookeeperServer),
+    Ensemble(ZookeeperEnsemble),
 }
 
-struct Fixture {
-    /// Runs the proxies.
+/// The servers, with a proxy in front of each.
+struct ZookeeperFixture {
+    /// The runtime of the proxies.
     runtime: Option<tokio::runtime::Runtime>,
     proxies: Vec<Proxy>,
-    servers: Arc<Servers>,
+    servers: Arc<Deployment>,
 }
 
-impl Fixture {
-    fn start(servers: Servers) -> Arc<dyn Server> {
+impl ZookeeperFixture {
+    fn start(servers: Deployment) -> Arc<dyn TestServer> {
         let runtime = tokio::runtime::Builder::new_multi_thread()
             .worker_threads(1)
             .enable_all()
@@ -42,6 +45,7 @@ impl Fixture {
             }
             proxies
         });
+
         Arc::new(Self {
             runtime: Some(runtime),
             proxies,
@@ -50,32 +54,32 @@ impl Fixture {
     }
 }
 
-impl Servers {
+impl Deployment {
     fn members(&self) -> &[ZookeeperServer] {
         match self {
-            Self::One(server) => std::slice::from_ref(server),
-            Self::Three(ensemble) => ensemble.members(),
+            Self::Standalone(server) => std::slice::from_ref(server),
+            Self::Ensemble(ensemble) => ensemble.members(),
         }
     }
 
     fn restart(&self) {
         match self {
-            Self::One(server) => server.crash_and_restart(),
-            Self::Three(ensemble) => ensemble.crash_and_restart_all(),
+            Self::Standalone(server) => server.crash_and_restart(),
+            Self::Ensemble(ensemble) => ensemble.crash_and_restart_all(),
         }
     }
 }
 
-impl Drop for Fixture {
+impl Drop for ZookeeperFixture {
     fn drop(&mut self) {
-        // May be dropped within another runtime, which must not wait for the end of this one.
+        // The fixture may be dropped inside another runtime, where a blocking shutdown would panic.
         if let Some(runtime) = self.runtime.take() {
             runtime.shutdown_background();
         }
     }
 }
 
-impl Server for Fixture {
+impl TestServer for ZookeeperFixture {
     fn connect<'a>(&'a self, scope: &'a Scope) -> BoxFuture<'a, Arc<dyn Backend>> {
         let ports: Vec<_> = self.proxies.iter().map(Proxy::port).collect();
         let config = config(&ports, scope);
@@ -83,14 +87,14 @@ impl Server for Fixture {
         Box::pin(async { backend })
     }
 
-    fn traits(&self) -> Traits {
-        Traits {
+    fn capabilities(&self) -> ServerCapabilities {
+        ServerCapabilities {
             holds_expire: true,
-            death_seen_within: Duration::from_secs(4),
+            max_expiry_delay: Duration::from_secs(4),
             can_pause: true,
             can_restart: true,
             survives_restart: true,
-            can_cut: true,
+            can_cut_connections: true,
         }
     }
 
@@ -113,48 +117,49 @@ impl Server for Fixture {
         Box::pin(async move {
             tokio::task::spawn_blocking(move || servers.restart())
                 .await
-                .expect("it starts again");
+                .expect("the server should restart");
         })
     }
 
-    fn cut(&self) -> BoxFuture<'_, ()> {
+    fn cut_connections(&self) -> BoxFuture<'_, ()> {
         Box::pin(async { self.proxies.iter().for_each(Proxy::cut) })
     }
 }
 
-fn start() -> Arc<dyn Server> {
-    Fixture::start(Servers::One(ZookeeperServer::start(TICK)))
+fn start() -> Arc<dyn TestServer> {
+    ZookeeperFixture::start(Deployment::Standalone(ZookeeperServer::start(TICK)))
 }
 
 pawl_e2e::conformance!(start);
 
-/// Everything in which the members of an ensemble differ from a single server: their states, clocks and sessions.
+/// Runs the cases that an ensemble could affect, because its members have separate states, clocks
+/// and sessions.
 mod on_an_ensemble {
     use super::*;
 
-    fn start() -> Arc<dyn Server> {
-        Fixture::start(Servers::Three(ZookeeperEnsemble::start(TICK, 10)))
+    fn start() -> Arc<dyn TestServer> {
+        ZookeeperFixture::start(Deployment::Ensemble(ZookeeperEnsemble::start(TICK, 10)))
     }
 
     pawl_e2e::conformance!(@shared start;
         exclusion::exclusive_holds_exclude_each_other,
-        exclusion::shared_holds_share_and_exclude_exclusive,
-        expiry::a_hold_without_renewals_ends,
+        exclusion::shared_holds_coexist_and_exclude_exclusive_ones,
+        expiry::a_hold_without_renewals_expires,
         expiry::the_lock_delay_follows_a_loss,
-        tokens::tokens_climb_across_sidecars_and_expiry,
-        ending::release_takes_the_next_in_the_same_step,
-        ending::no_call_takes_effect_after_a_settled_abandonment,
+        tokens::tokens_increase_across_sidecars_and_expiry,
+        release::release_grants_the_next_attempt_in_the_same_call,
+        release::no_call_takes_effect_after_an_abandon_has_settled,
         queue::fifo_serves_in_the_order_of_arrival,
-        queue::fifo_dates_places_back,
-        queue::a_dead_place_does_not_block,
-        events::a_waiter_is_notified_of_its_turn,
+        queue::fifo_backdates_queue_entries,
+        queue::a_dead_waiter_does_not_block_the_queue,
+        events::a_release_wakes_the_first_waiter,
         events::a_holder_is_notified_of_a_waiter,
-        reading::a_fence_is_shared_by_all_sidecars,
-        hammer::exclusive_holds_under_fire,
-        hammer::shared_and_exclusive_holds_under_fire,
-        hammer::waiters_under_fire_are_all_served,
+        inspection::a_fence_is_shared_by_all_sidecars,
+        contention::exclusive_holds_under_load,
+        contention::shared_and_exclusive_holds_under_load,
+        contention::all_waiters_are_served_under_load,
     );
-    pawl_e2e::conformance!(@own start;
-        faults::holds_and_a_restart,
+    pawl_e2e::conformance!(@dedicated start;
+        faults::a_hold_survives_a_restart_or_is_reported_lost,
     );
 }

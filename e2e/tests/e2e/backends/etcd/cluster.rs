@@ -1,36 +1,40 @@
-//! A cluster of three members, one of which fails.
+//! Tests with a cluster of three members, one of which fails.
 
 use std::time::Duration;
 
 use pawl_e2e::{
+    harness::wait_for,
     server::etcd::{EtcdServer, cluster::EtcdCluster},
     stalls::Stalls,
 };
-use pawl_lock::backend::RenewResponse;
-use tokio::time::{Instant, sleep, timeout};
+use serde_json::json;
+use tokio::time::Instant;
 
-use super::bench::{PATIENCE, Sidecar, attempt, config};
+use super::fixture::{assert_hold_survives, attempt, config, spawn_backend};
 
-/// How long another member may take to serve, with the election of a leader.
-const FAILOVER: Duration = Duration::from_secs(5);
+/// How long it may take until another member serves requests, including a leader election.
+const MAX_FAILOVER_TIME: Duration = Duration::from_secs(5);
 
-/// Each member in turn stops answering, and then dies: the one that the sidecar uses and the leader among them. Another one
-/// serves within seconds, and the hold lives.
+/// Each member in turn is paused, and then each is killed. This includes the leader and the member
+/// that the sidecar uses. Every time another member takes over within seconds, and the hold
+/// survives.
 #[tokio::test(flavor = "multi_thread")]
-async fn another_member_serves_within_seconds_and_holds_live() {
+async fn another_member_takes_over_within_seconds_and_holds_survive() {
     let cluster = tokio::task::block_in_place(|| EtcdCluster::start(3));
     let members = cluster.members();
     let mut config = config(members[0].url());
     config.endpoints = members.iter().map(EtcdServer::url).collect();
-    let a = Sidecar::new(config);
+    let a = spawn_backend(config);
+
     let hold = attempt(10);
-    let granted = a.take_in_the_end(&hold).await;
+    let granted = a.acquire_until_granted(&hold).await;
     let findings = a.backend.check().await.unwrap();
     assert!(
         findings
             .iter()
             .all(|finding| finding.reason != "ServerAlone")
     );
+
     for is_killed in [false, true] {
         for member in members {
             if is_killed {
@@ -38,40 +42,32 @@ async fn another_member_serves_within_seconds_and_holds_live() {
             } else {
                 member.pause();
             }
-            let (start, stalls) = (Instant::now(), Stalls::from_now());
-            loop {
-                match timeout(Duration::from_secs(2), a.renew(&hold, granted)).await {
-                    Ok(Ok(RenewResponse::Extended { .. })) => break,
-                    Ok(Ok(RenewResponse::NotOwner)) => panic!("the hold is gone"),
-                    other => assert!(start.elapsed() < PATIENCE, "still: {other:?}"),
-                }
-                sleep(Duration::from_millis(50)).await;
-            }
+
+            let start = Instant::now();
+            let stalls = Stalls::from_now();
+            assert_hold_survives(&a, &hold, granted.token).await;
             let took = start.elapsed();
             eprintln!("killed: {is_killed}; another member served after {took:?}");
-            assert!(took < FAILOVER + stalls.sum(), "{took:?}");
+            assert!(took < MAX_FAILOVER_TIME + stalls.sum(), "{took:?}");
+
             if is_killed {
                 tokio::task::block_in_place(|| member.crash_and_restart());
             } else {
                 member.resume();
             }
-            // The cluster has all members again before the next one fails.
-            until_it_serves(member).await;
+            // Let the member rejoin before the next one fails.
+            wait_until_serving(member).await;
         }
     }
-    a.let_go(&hold, granted).await;
+
+    a.expect_released(&hold, granted.token).await;
 }
 
-/// Waits until a member answers a read that needs the leader.
-async fn until_it_serves(member: &EtcdServer) {
-    let start = Instant::now();
-    let read = serde_json::json!({"key": "YQ=="});
-    loop {
-        let answer = timeout(PATIENCE, member.try_call("kv/range", &read)).await;
-        if answer.is_ok_and(|(status, _)| status == 200) {
-            return;
-        }
-        assert!(start.elapsed() < PATIENCE, "it does not serve");
-        sleep(Duration::from_millis(50)).await;
-    }
+/// Waits until a member responds to a read that needs the leader.
+async fn wait_until_serving(member: &EtcdServer) {
+    let read = json!({"key": "YQ=="});
+    wait_for("the member to serve reads")
+        .every(Duration::from_millis(50))
+        .until(async || member.try_call("kv/range", &read).await.0 == 200)
+        .await;
 }

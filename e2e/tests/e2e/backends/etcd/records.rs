@@ -1,188 +1,191 @@
-//! Records of unfinished attempts, and edited records.
+//! Tests of the records that unfinished attempts leave behind, and of manually edited records.
 
 use std::time::Duration;
 
 use base64::{Engine as _, prelude::BASE64_STANDARD};
 use pawl_backends::etcd::EtcdConfig;
-use pawl_e2e::server::{
-    etcd::EtcdServer,
-    proxy::{Fault, Proxy},
+use pawl_e2e::{
+    harness::{AcquireRequestExt as _, TIMEOUT, assert_extended, wait_for},
+    server::{
+        etcd::EtcdServer,
+        proxy::{Fault, Proxy},
+    },
 };
-use pawl_lock::{
-    Backend, Key,
-    backend::{AbandonResponse, AcquireRequest, AcquireResponse, ErrorCategory, RenewResponse},
-};
+use pawl_lock::backend::{AbandonResponse, AcquireResponse, ErrorCategory, RenewResponse};
 use serde_json::{Value, json};
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::timeout;
 
-use super::bench::{PATIENCE, Sidecar, abandonment, attempt, config, on_key};
+use super::fixture::{attempt, config, spawn_backend, spawn_backend_at};
 
-const RECORD: &str = "pawl/lock/=faults|key/a";
+const RECORD_KEY: &str = "pawl/lock/=faults|key/a";
 
-async fn put(server: &EtcdServer, value: &[u8]) {
-    let (key, value) = (
-        BASE64_STANDARD.encode(RECORD),
-        BASE64_STANDARD.encode(value),
-    );
+async fn put_record(server: &EtcdServer, value: &[u8]) {
+    let key = BASE64_STANDARD.encode(RECORD_KEY);
+    let value = BASE64_STANDARD.encode(value);
     server
         .call("kv/put", &json!({"key": key, "value": value}))
         .await;
 }
 
-/// The answer to an acquire is lost. The abandonment is settled, and the key is free.
+/// The response to an acquire is lost. Abandoning the attempt settles it and frees the key.
 #[tokio::test]
-async fn a_grant_whose_answer_was_lost_is_abandoned() {
+async fn a_grant_whose_response_was_lost_is_abandoned() {
     let server = EtcdServer::start();
     let proxy = Proxy::start(server.port()).await;
-    let a = Sidecar::at(format!("http://127.0.0.1:{}", proxy.port()));
-    let b = Sidecar::at(server.url());
-    let warm = attempt(30);
-    let granted = a.take(&warm).await;
-    a.let_go(&warm, granted).await;
+    let a = spawn_backend_at(format!("http://127.0.0.1:{}", proxy.port()));
+    let b = spawn_backend_at(server.url());
+    let warm_up = attempt(30);
+    let granted = a.expect_granted(&warm_up).await;
+    a.expect_released(&warm_up, granted.token).await;
 
     proxy.set(Fault::HoldAnswers);
     let lost = attempt(30);
-    let asked = timeout(Duration::from_millis(500), a.ask(&lost)).await;
-    assert!(asked.is_err(), "{asked:?}");
-    b.refused(&attempt(30)).await;
+    let result = timeout(Duration::from_millis(500), a.backend.acquire(&lost)).await;
+    assert!(result.is_err(), "{result:?}");
+    b.expect_busy(&attempt(30)).await;
+
     proxy.set(Fault::None);
-    let abandoned = Backend::abandon(&*a.backend, &abandonment(&lost)).await;
-    assert_eq!(abandoned.unwrap(), AbandonResponse::Settled);
-    b.take(&attempt(30)).await;
+    assert_eq!(a.abandon(&lost).await, AbandonResponse::Settled);
+    b.expect_granted(&attempt(30)).await;
 }
 
-/// An attempt whose answer was lost, and that is never given up, ends with its ttl. A live hold of the same sidecar stays.
+/// An attempt whose response was lost and that is never abandoned expires after its ttl. A renewed
+/// hold of the same sidecar survives.
 #[tokio::test]
-async fn a_forgotten_attempt_ends_and_a_live_hold_does_not() {
+async fn a_forgotten_attempt_expires_while_a_renewed_hold_survives() {
     let server = EtcdServer::start();
     let proxy = Proxy::start(server.port()).await;
-    let a = Sidecar::at(format!("http://127.0.0.1:{}", proxy.port()));
-    let b = Sidecar::at(server.url());
-    let kept = AcquireRequest {
-        key: Key::try_new("kept").unwrap(),
-        ..attempt(2)
-    };
-    let granted = a.take(&kept).await;
+    let a = spawn_backend_at(format!("http://127.0.0.1:{}", proxy.port()));
+    let b = spawn_backend_at(server.url());
+    let kept = attempt(2).with_key("kept");
+    let granted = a.expect_granted(&kept).await;
+
     proxy.set(Fault::HoldAnswers);
-    let asked = timeout(Duration::from_millis(500), a.ask(&attempt(2))).await;
-    assert!(asked.is_err(), "{asked:?}");
+    let result = timeout(Duration::from_millis(500), a.backend.acquire(&attempt(2))).await;
+    assert!(result.is_err(), "{result:?}");
     proxy.set(Fault::None);
-    b.refused(&attempt(2)).await;
-    let start = Instant::now();
-    loop {
-        let renewed = a.renew(&kept, granted).await.unwrap();
-        assert!(
-            matches!(renewed, RenewResponse::Extended { .. }),
-            "{renewed:?}"
-        );
-        if matches!(b.ask(&attempt(2)).await, Ok(AcquireResponse::Granted(_))) {
-            break;
-        }
-        assert!(start.elapsed() < PATIENCE * 2, "the key is never free");
-        sleep(Duration::from_millis(300)).await;
-    }
-    let other = AcquireRequest {
-        hold: attempt(2).hold,
-        ..kept
-    };
-    b.refused(&other).await;
+    b.expect_busy(&attempt(2)).await;
+
+    wait_for("the forgotten attempt to expire")
+        .within(TIMEOUT * 2)
+        .every(Duration::from_millis(300))
+        .until(async || {
+            assert_extended(a.renew(&kept, granted.token).await);
+            matches!(
+                b.backend.acquire(&attempt(2)).await,
+                Ok(AcquireResponse::Granted(_))
+            )
+        })
+        .await;
+
+    b.expect_busy(&attempt(2).with_key("kept")).await;
 }
 
-/// A record is JSON that people can read. Fields that this version does not know are kept, a newer format is not touched, and what is no
-/// record is named.
+/// A record is human-readable JSON. Unknown fields are preserved, and a newer format or a value
+/// that is not a record causes an error that says so.
 #[tokio::test]
-async fn records_are_readable_and_kept() {
+async fn records_are_json_and_unknown_fields_are_preserved() {
     let server = EtcdServer::start();
-    let (a, b) = (Sidecar::at(server.url()), Sidecar::at(server.url()));
+    let a = spawn_backend_at(server.url());
+    let b = spawn_backend_at(server.url());
     let hold = attempt(60);
-    let granted = a.take(&hold).await;
-    let read = async || {
-        let key = json!({"key": BASE64_STANDARD.encode(RECORD)});
-        let answer = server.call("kv/range", &key).await;
-        let value = answer["kvs"][0]["value"].as_str().unwrap().to_owned();
+    let granted = a.expect_granted(&hold).await;
+
+    let read_record = async || {
+        let key = json!({"key": BASE64_STANDARD.encode(RECORD_KEY)});
+        let response = server.call("kv/range", &key).await;
+        let value = response["kvs"][0]["value"].as_str().unwrap().to_owned();
         let value = BASE64_STANDARD.decode(value).unwrap();
         serde_json::from_slice::<Value>(&value).unwrap()
     };
-    let mut record = read().await;
+    let mut record = read_record().await;
     assert_eq!(record["claims"][0]["owner"], "somebody", "{record}");
+
     record["claims"][0]["colour"] = "blue".into();
-    put(&server, record.to_string().as_bytes()).await;
-    a.renew(&hold, granted).await.unwrap();
-    let mut record = read().await;
+    put_record(&server, record.to_string().as_bytes()).await;
+    a.renew(&hold, granted.token).await;
+    let mut record = read_record().await;
     assert_eq!(record["claims"][0]["colour"], "blue", "{record}");
+
     record["format"] = 2.into();
     for (value, expected) in [
         (record.to_string(), "has the format 2"),
         ("hello".to_owned(), "not a record of Pawl"),
     ] {
-        put(&server, value.as_bytes()).await;
+        put_record(&server, value.as_bytes()).await;
         for sidecar in [&a, &b] {
-            let error = sidecar.fails(&attempt(60)).await;
+            let error = sidecar.expect_error(&attempt(60)).await;
             assert_eq!(error.category(), ErrorCategory::Config);
             assert!(error.to_string().contains(expected), "{error}");
         }
     }
 }
 
-/// Somebody deletes the record of a held key. The owner hears it within a ttl, also if its watch told nothing.
+/// When the record of a held key is deleted, the holder notices within one ttl, even if its watch
+/// reports nothing.
 #[tokio::test]
 async fn a_deleted_record_is_noticed_within_a_ttl() {
     let server = EtcdServer::start();
-    let a = Sidecar::at(server.url());
+    let a = spawn_backend_at(server.url());
     let hold = attempt(3);
-    let granted = a.take(&hold).await;
-    assert!(matches!(
-        a.renew(&hold, granted).await,
-        Ok(RenewResponse::Extended { .. })
-    ));
-    let key = json!({"key": BASE64_STANDARD.encode(RECORD)});
+    let granted = a.expect_granted(&hold).await;
+    assert_extended(a.renew(&hold, granted.token).await);
+
+    let key = json!({"key": BASE64_STANDARD.encode(RECORD_KEY)});
     server.call("kv/deleterange", &key).await;
-    let start = Instant::now();
-    while a.renew(&hold, granted).await.unwrap() != RenewResponse::NotOwner {
-        assert!(start.elapsed() < Duration::from_secs(3), "it is still held");
-        sleep(Duration::from_millis(200)).await;
-    }
+    wait_for("the holder to notice the deletion")
+        .within(Duration::from_secs(3))
+        .every(Duration::from_millis(200))
+        .until(async || a.renew(&hold, granted.token).await == RenewResponse::NotOwner)
+        .await;
 }
 
-/// The records of unused keys are deleted, and tokens climb all the same.
+/// The records of unused keys are deleted, and tokens keep increasing.
 #[tokio::test]
 async fn unused_keys_leave_nothing_behind() {
     const KEYS: usize = 700;
     let server = EtcdServer::start();
-    let a = Sidecar::new(EtcdConfig {
+    let a = spawn_backend(EtcdConfig {
         unused_after: Duration::from_secs(2),
         ..config(server.url())
     });
+
     let mut last = None;
     for number in 0..KEYS {
-        let hold = on_key(&format!("fresh/{number}"), attempt(60));
-        let granted = a.take(&hold).await;
-        a.let_go(&hold, granted).await;
+        let hold = attempt(60).with_key(&format!("fresh/{number}"));
+        let granted = a.expect_granted(&hold).await;
+        a.expect_released(&hold, granted.token).await;
         last = Some(granted.token);
     }
+
     let held = attempt(60);
-    a.take(&held).await;
-    let start = Instant::now();
-    while server.versions("pawl/lock/").await.len() > 1 {
-        assert!(start.elapsed() < PATIENCE * 2, "the records stay");
-        sleep(Duration::from_millis(300)).await;
-    }
-    let again = a.take(&on_key("fresh/0", attempt(60))).await;
+    a.expect_granted(&held).await;
+    wait_for("the unused records to be deleted")
+        .within(TIMEOUT * 2)
+        .every(Duration::from_millis(300))
+        .until(async || server.versions("pawl/lock/").await.len() <= 1)
+        .await;
+
+    let again = a.expect_granted(&attempt(60).with_key("fresh/0")).await;
     assert!(Some(again.token) > last);
-    Sidecar::at(server.url()).refused(&attempt(60)).await;
+    spawn_backend_at(server.url())
+        .expect_busy(&attempt(60))
+        .await;
 }
 
 #[tokio::test]
-async fn keys_of_the_earlier_format_are_refused_with_the_command_that_removes_them() {
+async fn keys_in_the_old_format_are_refused_with_the_command_that_removes_them() {
     let server = EtcdServer::start();
     let key = json!({"key": BASE64_STANDARD.encode("pawl/=faults|key/a\ttoken")});
     server.call("kv/put", &key).await;
-    let a = Sidecar::at(server.url());
-    let error = a.fails(&attempt(60)).await.to_string();
+
+    let a = spawn_backend_at(server.url());
+    let error = a.expect_error(&attempt(60)).await.to_string();
     assert!(
         error.contains("etcdctl del --prefix 'pawl/=faults|'"),
         "{error}"
     );
+
     server.call("kv/deleterange", &key).await;
-    a.take(&attempt(60)).await;
+    a.expect_granted(&attempt(60)).await;
 }

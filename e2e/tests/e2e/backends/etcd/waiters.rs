@@ -1,26 +1,27 @@
-//! Waiters, while their holder dies or the server loses what they watch.
+//! Tests of waiters whose holder dies, or whose watch misses changes.
 
 use std::time::Duration;
 
 use base64::{Engine as _, prelude::BASE64_STANDARD};
 use futures::{StreamExt as _, stream};
 use pawl_e2e::{
+    harness::{AcquireRequestExt as _, TIMEOUT, assert_extended, renew_request, wait_for},
     server::{
         etcd::{EtcdServer, cluster::EtcdCluster},
         proxy::{Fault, Proxy},
     },
-    sidecar::Sidecar as Process,
+    sidecar::Sidecar,
 };
-use pawl_lock::{
-    Deadline,
-    backend::{BackendEvent, RenewResponse},
-};
+use pawl_lock::{Deadline, backend::BackendEvent};
 use serde_json::json;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::bench::{PATIENCE, Sidecar, attempt, config, on_key, waiting};
+use super::fixture::{
+    assert_hold_survives, attempt, config, queued_attempt, spawn_backend, spawn_backend_at,
+};
 
-/// The holder's process is killed. The waiter of another sidecar gets the key one ttl after the last renewal, not two.
+/// When the holder's process is killed, a waiter at another sidecar gets the key one ttl after the
+/// last renewal, not two.
 #[tokio::test]
 async fn the_key_of_a_killed_sidecar_is_free_for_a_waiter_after_one_ttl() {
     const TTL: Duration = Duration::from_secs(6);
@@ -29,114 +30,127 @@ async fn the_key_of_a_killed_sidecar_is_free_for_a_waiter_after_one_ttl() {
         "backend": {"etcd": {"endpoints": [server.url()]}},
         "lease": {"ttl": "6s"},
     });
-    let (holder, waiter) = tokio::join!(Process::start(&spec), Process::start(&spec));
-    let path = Process::lock("key");
+    let (holder, waiter) = tokio::join!(Sidecar::start(&spec), Sidecar::start(&spec));
+
+    let path = Sidecar::lock("key");
     let held = holder.connect().await.unwrap().stream(&path, "").await;
     let held = held.unwrap();
+
     let mut other = waiter.connect().await.unwrap();
-    let waits = other.acquire(&path, r#"{"wait": "1m"}"#);
-    let killed = async {
-        // Longer than a ttl, so that the hold lives by its renewals.
+    let acquire = other.acquire(&path, r#"{"wait": "1m"}"#);
+    let kill_holder = async {
+        // Wait for longer than one ttl, so that the hold depends on its renewals.
         sleep(TTL + Duration::from_secs(1)).await;
         holder.kill();
         Instant::now()
     };
-    let (lease, killed) = tokio::join!(
-        async { (timeout(PATIENCE, waits).await, Instant::now()) },
-        killed
+    let ((lease, granted_at), killed_at) = tokio::join!(
+        async { (timeout(TIMEOUT, acquire).await, Instant::now()) },
+        kill_holder
     );
     drop(held);
-    let (lease, granted) = lease;
-    lease.expect("it is granted").unwrap();
-    let waited = granted - killed;
-    eprintln!("granted {waited:?} after the death of the holder's sidecar");
-    // The last renewal was up to a third of the ttl before the death.
+
+    lease.expect("the waiter should get the key").unwrap();
+    let waited = granted_at - killed_at;
+    eprintln!("granted {waited:?} after the holder's sidecar was killed");
+
+    // The last renewal happened up to a third of the ttl before the kill.
     assert!(waited > TTL * 3 / 5, "{waited:?}");
     assert!(waited < TTL + Duration::from_secs(3), "{waited:?}");
 }
 
-/// The history is compacted while the connection of the waiter's sidecar is cut, and the key is released meanwhile. The
-/// waiter is woken all the same, and what its sidecar holds stays held.
+/// While the waiter's sidecar is disconnected, the key is released and the history is compacted.
+/// The waiter is still woken, and the other hold of its sidecar survives.
 #[tokio::test]
-async fn a_compaction_while_the_watch_is_cut_costs_no_wake_up_and_no_hold() {
+async fn a_compaction_while_disconnected_loses_no_wakeup_and_no_hold() {
     let server = EtcdServer::start();
     let proxy = Proxy::start(server.port()).await;
-    let a = Sidecar::at(server.url());
-    let b = Sidecar::at(format!("http://127.0.0.1:{}", proxy.port()));
-    b.hears(|event| *event == BackendEvent::Resync).await;
-    let (hold, next) = (attempt(20), waiting(20));
-    let kept = on_key("kept", attempt(20));
-    let granted = a.take(&hold).await;
-    let kept_grant = b.take(&kept).await;
-    b.refused(&next).await;
+    let a = spawn_backend_at(server.url());
+    let b = spawn_backend_at(format!("http://127.0.0.1:{}", proxy.port()));
+    b.expect_event(|event| *event == BackendEvent::Resync).await;
+    let hold = attempt(20);
+    let next = queued_attempt(20);
+    let kept = attempt(20).with_key("kept");
+    let granted = a.expect_granted(&hold).await;
+    let kept_grant = b.expect_granted(&kept).await;
+    b.expect_busy(&next).await;
 
-    b.forget_events();
+    b.clear_events();
     proxy.set(Fault::HoldAll);
     proxy.cut();
-    a.let_go(&hold, granted).await;
+    a.expect_released(&hold, granted.token).await;
     server.compact().await;
     proxy.set(Fault::None);
-    b.hears(|event| *event == BackendEvent::Resync).await;
-    b.take(&next).await;
-    let renewed = b.renew(&kept, kept_grant).await.unwrap();
-    assert!(
-        matches!(renewed, RenewResponse::Extended { .. }),
-        "{renewed:?}"
-    );
-    a.refused(&on_key("kept", attempt(20))).await;
+
+    b.expect_event(|event| *event == BackendEvent::Resync).await;
+    b.expect_granted(&next).await;
+    let renewed = b.renew(&kept, kept_grant.token).await;
+    assert_extended(renewed);
+    a.expect_busy(&attempt(20).with_key("kept")).await;
 }
 
-/// The watch is behind, because the sidecar's network is slow, when what it has not read yet is compacted. The server ends the watch, and
-/// the next one wakes the waiter.
+/// The watch lags because of a slow network, and the changes that it has not read yet are
+/// compacted. The server cancels the watch, and its replacement wakes the waiter.
 #[tokio::test]
-async fn a_compaction_of_what_the_watch_has_not_read_costs_no_wake_up_and_no_hold() {
+async fn a_compaction_ahead_of_a_lagging_watch_loses_no_wakeup_and_no_hold() {
     let server = EtcdServer::start();
     let proxy = Proxy::start(server.port()).await;
-    let a = Sidecar::at(server.url());
-    let b = Sidecar::at(format!("http://127.0.0.1:{}", proxy.port()));
-    b.hears(|event| *event == BackendEvent::Resync).await;
-    let (hold, next) = (attempt(60), waiting(60));
-    let kept = on_key("kept", attempt(60));
-    let granted = a.take(&hold).await;
-    let kept_grant = b.take(&kept).await;
-    b.refused(&next).await;
+    let a = spawn_backend_at(server.url());
+    let b = spawn_backend_at(format!("http://127.0.0.1:{}", proxy.port()));
+    b.expect_event(|event| *event == BackendEvent::Resync).await;
+    let hold = attempt(60);
+    let next = queued_attempt(60);
+    let kept = attempt(60).with_key("kept");
+    let granted = a.expect_granted(&hold).await;
+    let kept_grant = b.expect_granted(&kept).await;
+    b.expect_busy(&next).await;
 
-    // Its first sweep would notice that the network does not answer, and another connection has another watch.
+    // Let the first sweep pass. It would notice the stalled network, and a new connection would
+    // have a new watch.
     sleep(Duration::from_secs(6)).await;
-    let start = Instant::now();
-    loop {
-        // A connection is given up 9 s after its last answer, and its watch ends with it. So each round begins with an answer.
-        let _ = b.renew(&kept, kept_grant).await;
-        b.forget_events();
-        proxy.set(Fault::HoldAnswers);
-        if a_watch_falls_behind(&server, Duration::from_secs(8)).await {
-            break;
-        }
-        assert!(start.elapsed() < PATIENCE * 2, "no watch is ever behind");
-        proxy.set(Fault::None);
-        b.refused(&next).await;
-    }
-    a.let_go(&hold, granted).await;
+
+    wait_for("the watch to fall behind")
+        .within(TIMEOUT * 2)
+        .until(async || {
+            // A connection is discarded 9 s after its last response, together with its watch. So
+            // each round starts with a call that gets a response.
+            let _ = b
+                .backend
+                .renew(&renew_request(&kept, kept_grant.token))
+                .await;
+            b.clear_events();
+            proxy.set(Fault::HoldAnswers);
+
+            let is_behind = flood_watch(&server, Duration::from_secs(8)).await;
+            if !is_behind {
+                proxy.set(Fault::None);
+                b.expect_busy(&next).await;
+            }
+            is_behind
+        })
+        .await;
+
+    a.expect_released(&hold, granted.token).await;
     server.compact().await;
     proxy.set(Fault::None);
-    b.hears(|event| *event == BackendEvent::Resync).await;
-    b.take(&next).await;
-    let renewed = b.renew(&kept, kept_grant).await.unwrap();
-    assert!(
-        matches!(renewed, RenewResponse::Extended { .. }),
-        "{renewed:?}"
-    );
+
+    b.expect_event(|event| *event == BackendEvent::Resync).await;
+    b.expect_granted(&next).await;
+    let renewed = b.renew(&kept, kept_grant.token).await;
+    assert_extended(renewed);
 }
 
-/// Writes a record that is watched until the server cannot send all of it. False if that does not happen within `limit`.
-async fn a_watch_falls_behind(server: &EtcdServer, limit: Duration) -> bool {
+/// Rewrites a watched record until the server reports a slow watcher. Returns false if that does
+/// not happen within `limit`.
+async fn flood_watch(server: &EtcdServer, limit: Duration) -> bool {
     let key = BASE64_STANDARD.encode("pawl/lock/=faults|kept");
-    let answer = server.call("kv/range", &json!({"key": key})).await;
-    let value = answer["kvs"][0]["value"].as_str().unwrap().to_owned();
+    let response = server.call("kv/range", &json!({"key": key})).await;
+    let value = response["kvs"][0]["value"].as_str().unwrap().to_owned();
     let record = BASE64_STANDARD.decode(value).unwrap();
     let mut record: serde_json::Value = serde_json::from_slice(&record).unwrap();
     record["noise"] = "x".repeat(10_000).into();
     let put = json!({"key": key, "value": BASE64_STANDARD.encode(record.to_string())});
+
     let start = Instant::now();
     while server
         .counter("etcd_debugging_mvcc_slow_watcher_total")
@@ -152,41 +166,38 @@ async fn a_watch_falls_behind(server: &EtcdServer, limit: Duration) -> bool {
     true
 }
 
-/// The leader dies while others wait: they are woken by the release after it. Then a holder dies together with the
-/// next leader. The new one gives all leases their whole ttl again, so that the key is free later, and never earlier.
+/// The leader dies while a sidecar waits, and that waiter still gets the key after the release.
+/// Then the new holder dies together with the next leader. The election may delay the expiry of its
+/// hold, but the key must never be free early.
 #[tokio::test(flavor = "multi_thread")]
-async fn waiters_are_served_after_the_leader_died() {
+async fn waiters_are_served_after_the_leader_dies() {
     let cluster = tokio::task::block_in_place(|| EtcdCluster::start(3));
     let mut config = config(cluster.members()[0].url());
     config.endpoints = cluster.members().iter().map(EtcdServer::url).collect();
-    let [a, b, c] = [(); 3].map(|()| Sidecar::new(config.clone()));
-    let (hold, next) = (attempt(10), waiting(4));
-    let granted = a.take_in_the_end(&hold).await;
-    b.refused(&next).await;
+    let [a, b, c] = [(); 3].map(|()| spawn_backend(config.clone()));
+    let hold = attempt(10);
+    let next = queued_attempt(4);
+    let granted = a.acquire_until_granted(&hold).await;
+    b.expect_busy(&next).await;
 
-    let dead = cluster.leader().await;
-    dead.kill();
-    b.forget_events();
-    let start = Instant::now();
-    while !matches!(
-        timeout(Duration::from_secs(2), a.renew(&hold, granted)).await,
-        Ok(Ok(RenewResponse::Extended { .. }))
-    ) {
-        assert!(start.elapsed() < PATIENCE, "no other member serves");
-    }
-    a.let_go(&hold, granted).await;
-    let called = Instant::now();
-    let second = b.take_in_the_end(&next).await;
+    let old_leader = cluster.leader().await;
+    old_leader.kill();
+    b.clear_events();
+    assert_hold_survives(&a, &hold, granted.token).await;
+
+    a.expect_released(&hold, granted.token).await;
+    let requested_at = Instant::now();
+    let second = b.acquire_until_granted(&next).await;
     assert!(second.token > granted.token);
-    assert!(called.elapsed() < Duration::from_secs(5));
-    tokio::task::block_in_place(|| dead.crash_and_restart());
+    assert!(requested_at.elapsed() < Duration::from_secs(5));
+    tokio::task::block_in_place(|| old_leader.crash_and_restart());
 
-    let last = waiting(4);
-    c.refused(&last).await;
-    let believed = called + Deadline::validity(next.ttl);
+    let last = queued_attempt(4);
+    c.expect_busy(&last).await;
+    let deadline = requested_at + Deadline::validity(next.ttl);
     drop(b);
     cluster.leader().await.kill();
-    let third = c.take_in_the_end(&last).await;
-    assert!(Instant::now() >= believed, "the key was free too early");
+    let third = c.acquire_until_granted(&last).await;
+    assert!(Instant::now() >= deadline, "the key was free too early");
     assert!(third.token > second.token);
 }

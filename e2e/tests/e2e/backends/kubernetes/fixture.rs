@@ -1,23 +1,48 @@
-//! The backend's configuration in tests.
+//! The shared API server of the Kubernetes tests, and a namespace on it for each test.
 
+use std::{
+    ffi::OsString,
+    sync::{Arc, OnceLock},
+    time::Duration,
+};
+
+use k8s_openapi::api::coordination::v1::Lease;
+use kube::{
+    Api, ResourceExt as _,
+    api::{DeleteParams, ListParams, Patch, PatchParams},
+};
 use pawl_backends::{
     Scope,
-    kubernetes::{ApiAccess, Budget, KubernetesConfig},
+    kubernetes::{ApiAccess, Budget, Kubernetes, KubernetesConfig},
 };
-use pawl_e2e::server::kubernetes::Access;
+use pawl_e2e::{
+    harness::{AcquireRequestExt as _, BackendHandle, acquire_request},
+    server::kubernetes::{Access, Account, Front, KubernetesServer},
+    sidecar::Sidecar,
+};
 use pawl_kit::clock::Clock;
-use pawl_lock::{Namespace, PolicyName};
+use pawl_lock::{Namespace, PolicyName, backend::AcquireRequest};
+use serde_json::{Value, json};
 
-/// The namespace of the locks.
+/// The namespace in which [`config`] stores locks.
 pub(crate) const NAMESPACE: &str = "team";
 
-/// The permissions that a sidecar needs.
-pub(crate) fn least_access() -> Access {
+/// The shortest ttl that the backend supports.
+pub(super) const MIN_TTL: Duration = Duration::from_secs(5);
+
+/// Returns the server that all tests of this process share.
+pub(crate) fn shared_server() -> &'static KubernetesServer {
+    static SERVER: OnceLock<KubernetesServer> = OnceLock::new();
+    SERVER.get_or_init(KubernetesServer::start)
+}
+
+/// Returns the permissions that a sidecar needs.
+pub(crate) fn sidecar_permissions() -> Access {
     let verbs = ["get", "list", "watch", "create", "update", "delete"];
     Access::default().allow("coordination.k8s.io", &["leases"], &verbs)
 }
 
-/// The configuration of a backend for this scope, with the machine's clocks.
+/// Returns a backend configuration for `scope` that uses the system clock.
 pub(crate) fn config(access: kube::Config, scope: &Scope) -> KubernetesConfig {
     KubernetesConfig {
         namespace: Namespace::try_new(NAMESPACE).expect("a valid namespace"),
@@ -25,7 +50,122 @@ pub(crate) fn config(access: kube::Config, scope: &Scope) -> KubernetesConfig {
         scope: scope.clone(),
         access: ApiAccess::Given(Box::new(access)),
         budget: Budget::default(),
-        unused_after: std::time::Duration::from_mins(10),
+        unused_after: Duration::from_mins(10),
         clock: Clock::system(),
+    }
+}
+
+/// Creates a backend and starts its background task.
+pub(super) fn spawn_backend(config: KubernetesConfig) -> BackendHandle {
+    BackendHandle::spawn(Arc::new(Kubernetes::open(config)))
+}
+
+/// Builds an exclusive try-lock for `report/daily`.
+pub(super) fn attempt(ttl: Duration) -> AcquireRequest {
+    acquire_request("report/daily")
+        .with_ttl(ttl)
+        .with_owner("worker-1")
+}
+
+/// Starts a sidecar process that reaches the server at `url`, with a policy that has this ttl.
+pub(super) async fn start_sidecar(server: &KubernetesServer, url: &str, ttl: Duration) -> Sidecar {
+    let spec = json!({
+        "purpose": "Correctness",
+        "backend": {"kubernetes": {}},
+        "lease": {"ttl": format!("{}s", ttl.as_secs()), "retain": "0s"},
+    });
+    let account = server.account("e2e", "app", &sidecar_permissions()).await;
+    let kubeconfig = OsString::from(server.kubeconfig_at(&account, url));
+
+    Sidecar::start_in(&[("KUBECONFIG", kubeconfig)], "holder", &spec).await
+}
+
+/// A namespace that no other test uses, with a service account for its sidecars.
+pub(crate) struct TestNamespace<'a> {
+    pub(super) server: &'a KubernetesServer,
+    pub(super) account: Account,
+    leases: Api<Lease>,
+}
+
+impl<'a> TestNamespace<'a> {
+    pub(crate) async fn new(server: &'a KubernetesServer) -> Self {
+        Self::with_permissions(server, &sidecar_permissions()).await
+    }
+
+    pub(super) async fn with_permissions(server: &'a KubernetesServer, access: &Access) -> Self {
+        let name = format!("team-{:x}", rand::random::<u64>());
+        let account = server.account(&name, "app", access).await;
+        Self {
+            server,
+            account,
+            leases: Api::namespaced(server.client(), &name),
+        }
+    }
+
+    /// Returns the backend configuration of the policy `jobs` in this namespace.
+    pub(crate) fn config(&self) -> KubernetesConfig {
+        let namespace = Namespace::try_new(self.account.namespace()).unwrap();
+        let policy = PolicyName::try_new("jobs").unwrap();
+        let scope = Scope::of(&namespace, &policy);
+        KubernetesConfig {
+            namespace,
+            policy,
+            ..config(self.server.config_of(&self.account), &scope)
+        }
+    }
+
+    pub(super) fn spawn_backend(&self) -> BackendHandle {
+        spawn_backend(self.config())
+    }
+
+    /// Spawns a backend that reaches the server through the proxy `front`.
+    pub(super) fn spawn_backend_behind(&self, front: &Front) -> BackendHandle {
+        let mut access = self.server.config_of(&self.account);
+        access.cluster_url = front.url().parse().unwrap();
+        spawn_backend(KubernetesConfig {
+            access: ApiAccess::Given(Box::new(access)),
+            ..self.config()
+        })
+    }
+
+    pub(super) async fn list_leases(&self) -> Vec<Lease> {
+        self.leases
+            .list(&ListParams::default())
+            .await
+            .unwrap()
+            .items
+    }
+
+    /// Returns the Lease of the key that [`attempt`] uses. Panics unless there is exactly one.
+    pub(super) async fn lease(&self) -> Lease {
+        let mut leases = self.list_leases().await;
+        leases.retain(|lease| lease.name_any().starts_with("pawl.jobs.report-"));
+        let [lease] = leases
+            .try_into()
+            .unwrap_or_else(|leases| panic!("{leases:?}"));
+        lease
+    }
+
+    /// Returns the lock record in [`Self::lease`].
+    pub(super) async fn record(&self) -> Value {
+        let annotations = self.lease().await.metadata.annotations.unwrap();
+        serde_json::from_str(&annotations["pawl.dev/record"]).unwrap()
+    }
+
+    /// Applies a merge patch to [`Self::lease`].
+    pub(super) async fn patch_lease(&self, patch: Value) {
+        let name = self.lease().await.metadata.name.unwrap();
+        self.leases
+            .patch(&name, &PatchParams::default(), &Patch::Merge(patch))
+            .await
+            .unwrap();
+    }
+
+    pub(super) async fn delete_lease(&self) {
+        let name = self.lease().await.metadata.name.unwrap();
+        self.leases
+            .delete(&name, &DeleteParams::default())
+            .await
+            .unwrap();
     }
 }

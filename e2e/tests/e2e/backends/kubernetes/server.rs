@@ -8,15 +8,16 @@ use kube::{
 use pawl_e2e::server::kubernetes::{Access, KubernetesServer};
 use serde_json::json;
 
-/// Accounts have exactly the permissions of their rules, stored objects survive a crash, and Pawl's definitions are
-/// served and enforced.
+/// Accounts have exactly the permissions that their rules give them, stored objects survive a
+/// crash, and Pawl's CRDs are served.
 #[tokio::test]
-async fn the_server_stores_and_refuses_as_kubernetes_does() {
+async fn the_test_server_enforces_permissions_and_persists_objects() {
     let server = KubernetesServer::start();
     server.install_crds().await;
     let access = Access::default().allow("coordination.k8s.io", &["leases"], &["list"]);
     let account = server.account("team-a", "app", &access).await;
     let client = server.client_of(&account);
+
     let leases: Api<Lease> = Api::namespaced(client.clone(), "team-a");
     assert_eq!(
         leases
@@ -27,12 +28,18 @@ async fn the_server_stores_and_refuses_as_kubernetes_does() {
             .len(),
         0
     );
+
     let refused = leases
         .create(&PostParams::default(), &Lease::default())
         .await;
     assert!(matches!(refused, Err(kube::Error::Api(status)) if status.code == 403));
-    let elsewhere: Api<Pod> = Api::namespaced(client, "default");
-    assert!(elsewhere.list(&ListParams::default()).await.is_err());
+    let pods_in_other_namespace: Api<Pod> = Api::namespaced(client, "default");
+    assert!(
+        pods_in_other_namespace
+            .list(&ListParams::default())
+            .await
+            .is_err()
+    );
 
     let policy = |name: &str, backend: serde_json::Value| {
         let spec = json!({"purpose": "Efficiency", "backend": backend});
@@ -43,6 +50,7 @@ async fn the_server_stores_and_refuses_as_kubernetes_does() {
     server
         .apply(&policy("good", json!({"kubernetes": {}})))
         .await;
+
     server.crash_and_restart();
     let policies: Api<pawl_crds::LockPolicy> = Api::namespaced(server.client(), "team-a");
     let names: Vec<_> = policies

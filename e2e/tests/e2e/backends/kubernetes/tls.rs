@@ -1,4 +1,4 @@
-//! A handshake with the API server that fails is explained, with the remedy.
+//! Tests that a failed TLS handshake with the API server is explained, together with its fix.
 
 use std::sync::Arc;
 
@@ -16,18 +16,20 @@ use tokio::{
 };
 use tokio_rustls::TlsAcceptor;
 
-use crate::backends::kubernetes::{bench::shared, fixture};
+use super::fixture::{self, shared_server};
 
-fn der(certificate: &str) -> CertificateDer<'static> {
+fn parse_certificate(certificate: &str) -> CertificateDer<'static> {
     CertificateDer::from_pem_slice(certificate.as_bytes()).unwrap()
 }
 
-/// The error of a check at this address, by a client that trusts this certificate.
-async fn refused(url: &str, trusted: &str) -> BackendError {
+/// Checks the server at `url` with a client that trusts the certificate `trusted`, and returns the
+/// TLS error.
+async fn expect_tls_error(url: &str, trusted: &str) -> BackendError {
     let mut access = kube::Config::new(url.parse().unwrap());
-    access.root_cert = Some(vec![der(trusted).to_vec()]);
+    access.root_cert = Some(vec![parse_certificate(trusted).to_vec()]);
     let scope = Scope::with_prefix("tls").unwrap();
     let backend = Kubernetes::open(fixture::config(access, &scope));
+
     let error = backend.check().await.unwrap_err();
     assert_eq!(
         (error.category(), error.outcome()),
@@ -37,8 +39,8 @@ async fn refused(url: &str, trusted: &str) -> BackendError {
     error
 }
 
-/// A port where each connection is served like this.
-async fn port<F>(serve: impl Fn(TcpStream) -> F + Send + 'static) -> (u16, JoinSet<()>)
+/// Listens on a free port, and handles each connection with `serve`.
+async fn listen<F>(serve: impl Fn(TcpStream) -> F + Send + 'static) -> (u16, JoinSet<()>)
 where
     F: Future<Output = ()> + Send,
 {
@@ -53,18 +55,19 @@ where
     (port, tasks)
 }
 
-/// A port that shows this certificate.
-async fn with_certificate(identity: &Identity) -> (u16, JoinSet<()>) {
+/// Listens on a free port, and presents this certificate in each TLS handshake.
+async fn listen_with_certificate(identity: &Identity) -> (u16, JoinSet<()>) {
     let key = PrivateKeyDer::from_pem_slice(identity.key.as_bytes()).unwrap();
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let config = rustls::ServerConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()
         .unwrap()
         .with_no_client_auth()
-        .with_single_cert(vec![der(&identity.certificate)], key)
+        .with_single_cert(vec![parse_certificate(&identity.certificate)], key)
         .unwrap();
     let acceptor = TlsAcceptor::from(Arc::new(config));
-    port(move |stream| {
+
+    listen(move |stream| {
         let accepted = acceptor.accept(stream);
         async move { drop(accepted.await) }
     })
@@ -74,38 +77,44 @@ async fn with_certificate(identity: &Identity) -> (u16, JoinSet<()>) {
 #[tokio::test]
 async fn plain_text_and_tls_are_distinguished() {
     let authority = Authority::new("ours").certificate();
-    let (plain, _tasks) = port(|mut stream| async move {
+    let (plain, _tasks) = listen(|mut stream| async move {
         let _ = stream.read_u8().await;
         let _ = stream.write_all(b"HTTP/1.1 400 Bad Request\r\n\r\n").await;
     })
     .await;
-    let error = refused(&format!("https://127.0.0.1:{plain}"), &authority).await;
+    let error = expect_tls_error(&format!("https://127.0.0.1:{plain}"), &authority).await;
     assert!(error.to_string().contains("does not speak TLS"), "{error}");
-    let encrypted = format!("http://127.0.0.1:{}", shared().port());
-    let error = refused(&encrypted, &authority).await;
+
+    let encrypted = format!("http://127.0.0.1:{}", shared_server().port());
+    let error = expect_tls_error(&encrypted, &authority).await;
     assert!(error.to_string().contains("write https://"), "{error}");
 }
 
 #[tokio::test]
-async fn a_certificate_that_is_not_trusted_is_explained() {
-    let (ours, stranger) = (Authority::new("ours"), Authority::new("another"));
-    let own = Authority::self_signed(&["127.0.0.1"]);
-    for (identity, trusted, why) in [
+async fn an_untrusted_certificate_is_explained() {
+    let authority = Authority::new("ours");
+    let other_authority = Authority::new("another");
+    let self_signed = Authority::self_signed(&["127.0.0.1"]);
+    for (identity, trusted, expected) in [
         (
-            stranger.issue(&["127.0.0.1"], false),
-            ours.certificate(),
+            other_authority.issue(&["127.0.0.1"], false),
+            authority.certificate(),
             "(unknown_ca)",
         ),
-        (own.clone(), ours.certificate(), "self-signed"),
-        (own.clone(), own.certificate.clone(), "self-signed"),
+        (self_signed.clone(), authority.certificate(), "self-signed"),
         (
-            ours.issue(&["127.0.0.2"], false),
-            ours.certificate(),
+            self_signed.clone(),
+            self_signed.certificate.clone(),
+            "self-signed",
+        ),
+        (
+            authority.issue(&["127.0.0.2"], false),
+            authority.certificate(),
             "tls-server-name",
         ),
     ] {
-        let (port, _tasks) = with_certificate(&identity).await;
-        let error = refused(&format!("https://127.0.0.1:{port}"), &trusted).await;
-        assert!(error.to_string().contains(why), "{error}");
+        let (port, _tasks) = listen_with_certificate(&identity).await;
+        let error = expect_tls_error(&format!("https://127.0.0.1:{port}"), &trusted).await;
+        assert!(error.to_string().contains(expected), "{error}");
     }
 }

@@ -1,4 +1,4 @@
-//! Several servers in one URL, and Unix sockets.
+//! Tests with several servers in one URL, and with Unix sockets.
 
 use std::{
     fs,
@@ -10,32 +10,36 @@ use std::{
     time::Duration,
 };
 
-use pawl_backends::postgres::{Postgres, PostgresMode};
-use pawl_e2e::server::postgres::{PostgresOptions, PostgresServer};
-use pawl_lock::{
-    Backend,
-    backend::{AcquireRequest, ErrorCategory, Finding},
+use pawl_backends::postgres::PostgresMode;
+use pawl_e2e::{
+    harness::{AcquireRequestExt as _, acquire_request, ttl, wait_for},
+    server::postgres::{PostgresOptions, PostgresServer},
 };
+use pawl_lock::backend::{ErrorCategory, Finding};
 use tokio::{
     io::copy_bidirectional,
     net::{TcpListener, TcpStream},
     task::JoinSet,
-    time::{Instant, sleep},
+    time::Instant,
 };
 
-use crate::backends::postgres::helpers::*;
+use super::fixture::{
+    EXTENDED, MODES, assert_locking_works, config_at, expect_acquire_error, open_backend,
+    spawn_backend, spawn_backend_at,
+};
 
 const TTL: Duration = Duration::from_secs(3);
 
-fn replicated() -> PostgresServer {
+/// Starts a server that accepts replication connections.
+fn start_primary() -> PostgresServer {
     PostgresServer::start(PostgresOptions {
         hba: "host all all all trust\nhost replication all all trust".to_owned(),
         ..PostgresOptions::default()
     })
 }
 
-/// One URL for these servers, in this order.
-fn url_of(servers: &[&PostgresServer]) -> String {
+/// Returns a URL that lists these servers in this order.
+fn multi_host_url(servers: &[&PostgresServer]) -> String {
     let hosts: Vec<_> = servers
         .iter()
         .map(|server| format!("127.0.0.1:{}", server.port()))
@@ -43,47 +47,51 @@ fn url_of(servers: &[&PostgresServer]) -> String {
     format!("postgres://{}/postgres", hosts.join(","))
 }
 
-/// The primary serves at any position in the URL. After a promotion the new primary serves, in a new epoch. The former
-/// primary is refused even though it accepts writes, and even while the new one is down.
+/// The backend finds the primary at any position in the URL. After a promotion it uses the new
+/// primary, in a new epoch. It refuses the former primary although that accepts writes, even while
+/// the new one is down.
 #[tokio::test]
-async fn the_primary_alone_serves() {
+async fn only_the_current_primary_is_used() {
     for mode in MODES {
-        let sidecar = |url: &str| {
-            let mut config = at(url, mode);
-            (config.ttl, config.max_ttl) = (ttl(TTL), ttl(TTL));
-            Sidecar::with(config)
+        let spawn_at = |url: &str| {
+            let mut config = config_at(url, mode);
+            config.ttl = ttl(TTL);
+            config.max_ttl = ttl(TTL);
+            spawn_backend(config)
         };
-        let held = AcquireRequest {
-            ttl: ttl(TTL),
-            ..attempt("k")
-        };
-        let first = replicated();
-        // The standby has the tables, but misses later grants.
-        let single = sidecar(&first.url());
-        let granted = single.take(&held).await;
-        let_go(&single.backend, &held, granted).await;
+        let held = acquire_request("k").with_ttl(TTL);
+
+        let first = start_primary();
+        // The standby will have the tables, but miss all later grants.
+        let single = spawn_at(&first.url());
+        let granted = single.acquire_until_granted(&held).await;
+        single.expect_released(&held, granted.token).await;
+
         let second = first.lagging_standby();
-        let a = sidecar(&url_of(&[&second, &first]));
-        let granted = a.take(&held).await;
-        assert!(single.is_busy(&attempt("k")).await);
+        let a = spawn_at(&multi_host_url(&[&second, &first]));
+        let granted = a.acquire_until_granted(&held).await;
+        assert!(single.is_busy(&acquire_request("k")).await);
 
         first.crash();
         assert_eq!(second.sql("SELECT pg_promote()"), ["t"]);
-        until("it uses the new primary", || {
-            second.sql("SELECT quiet_until > clock_timestamp() FROM pawl.epochs") == ["t"]
-        })
-        .await;
-        // The pause after a promotion has its own test (`recovery.rs`).
+        wait_for("the backend to use the new primary")
+            .until(async || {
+                second.sql("SELECT quiet_until > clock_timestamp() FROM pawl.epochs") == ["t"]
+            })
+            .await;
+        // Skip the recovery pause, which has its own tests in `recovery.rs`.
         second.end_pause();
-        let next = a.take(&waiting("k")).await;
+        let next = a
+            .acquire_until_granted(&acquire_request("k").queued())
+            .await;
         assert!(next.token > granted.token, "{mode:?}");
 
         first.launch();
         assert!(first.try_sql("CREATE TABLE written ()").is_ok());
-        let b = sidecar(&url_of(&[&first, &second]));
+        let b = spawn_at(&multi_host_url(&[&first, &second]));
         assert!(
-            b.is_busy(&attempt("k")).await,
-            "{mode:?}: at the former primary"
+            b.is_busy(&acquire_request("k")).await,
+            "{mode:?}: the former primary granted the key"
         );
         let findings = b.backend.check().await.unwrap();
         assert!(
@@ -92,139 +100,162 @@ async fn the_primary_alone_serves() {
         );
 
         second.crash();
-        let start = Instant::now();
-        let error = loop {
-            // The first calls may fail because their connection ends.
-            match b.backend.acquire(&attempt("other")).await {
-                Err(error) if error.to_string().contains("timeline") => break error,
-                Err(error) => assert!(start.elapsed() < PATIENCE, "{error}"),
-                Ok(answer) => panic!("{mode:?}: {answer:?}"),
-            }
-            sleep(Duration::from_millis(5)).await;
-        };
+        // The first calls may fail just because their connection was closed.
+        let error = wait_for("the former primary to be refused")
+            .until_ok(
+                async || match b.backend.acquire(&acquire_request("other")).await {
+                    Err(error) if error.to_string().contains("timeline") => Ok(error),
+                    Err(error) => Err(error),
+                    Ok(response) => panic!("{mode:?}: {response:?}"),
+                },
+            )
+            .await;
         assert_eq!(error.category(), ErrorCategory::Unavailable, "{error}");
         assert_eq!(error.reason(), Some("ClusterSplit"), "{error}");
     }
 }
 
-/// A planned switch-over: the primary accepts no more writes, and a standby is promoted. The holds move to it.
+/// In a planned switchover, the primary stops accepting writes and a standby is promoted. The holds
+/// move to the new primary.
 #[tokio::test]
-async fn holds_outlast_a_switch_over() {
+async fn holds_survive_a_switchover() {
     for mode in MODES {
-        let first = replicated();
-        let held = attempt("k");
-        let granted = Sidecar::at(&first, mode).take(&held).await;
+        let first = start_primary();
+        let held = acquire_request("k");
+        let granted = spawn_backend_at(&first, mode)
+            .acquire_until_granted(&held)
+            .await;
         let second = first.lagging_standby();
-        let mut config = at(&url_of(&[&first, &second]), mode);
+        let mut config = config_at(&multi_host_url(&[&first, &second]), mode);
         config.ttl = ttl(TTL);
-        let a = Sidecar::with(config);
-        assert_eq!(a.renew(&held, granted).await, EXTENDED);
+        let a = spawn_backend(config);
+
+        assert_eq!(a.renew_until_response(&held, granted.token).await, EXTENDED);
+
         first.set_read_only(true);
         assert_eq!(second.sql("SELECT pg_promote()"), ["t"]);
         let promoted = Instant::now();
-        assert_eq!(a.renew(&held, granted).await, EXTENDED);
+        assert_eq!(a.renew_until_response(&held, granted.token).await, EXTENDED);
         let took = promoted.elapsed();
         assert!(took < TTL, "{mode:?}: {took:?}");
     }
 }
 
-/// The next check finds a newer primary, also behind the only name of the URL, and closes the connection to the former one. It
-/// reports that the former one still accepts writes.
+/// The next check finds a newer primary, even if it is behind the only host name in the URL, and
+/// closes the connection to the former primary. It reports that the former primary still accepts
+/// writes.
 #[tokio::test]
 async fn a_check_finds_the_new_primary() {
-    const SESSIONS: &str =
+    const COUNT_SESSIONS: &str =
         "SELECT count(*) FROM pg_stat_activity WHERE application_name LIKE 'pawl/%'";
     for (mode, has_one_name) in MODES
         .into_iter()
         .flat_map(|mode| [(mode, true), (mode, false)])
     {
-        let first = replicated();
+        let first = start_primary();
         let second = first.lagging_standby();
-        let name = Name::start(first.port()).await;
+        let host = MovableHost::start(first.port()).await;
+
         let url = if has_one_name {
-            format!("postgres://127.0.0.1:{}/postgres", name.port)
+            format!("postgres://127.0.0.1:{}/postgres", host.port)
         } else {
-            url_of(&[&first, &second])
+            multi_host_url(&[&first, &second])
         };
-        let a = Sidecar::with(at(&url, mode));
-        a.take(&attempt("before")).await;
+        let a = spawn_backend(config_at(&url, mode));
+        a.acquire_until_granted(&acquire_request("before")).await;
         assert!(a.backend.check().await.unwrap().len() <= 2);
+
         // The first server was not stopped and still accepts writes.
         assert_eq!(second.sql("SELECT pg_promote()"), ["t"]);
-        name.leads_to.store(second.port(), Ordering::Relaxed);
-        until("it is promoted", || {
-            second.sql("SELECT pg_is_in_recovery()") == ["f"]
-        })
-        .await;
+        host.target_port.store(second.port(), Ordering::Relaxed);
+        wait_for("the promotion")
+            .until(async || second.sql("SELECT pg_is_in_recovery()") == ["f"])
+            .await;
+
         let findings = a.backend.check().await.unwrap();
         let is_split = |finding: &Finding| finding.reason == "ClusterSplit" && !finding.is_fatal;
         assert!(findings.iter().any(is_split), "{mode:?}: {findings:?}");
-        until("it uses the new primary", || {
-            first.sql(SESSIONS) == ["0"] && second.sql(SESSIONS) != ["0"]
-        })
-        .await;
+        wait_for("the backend to use the new primary")
+            .until(async || {
+                first.sql(COUNT_SESSIONS) == ["0"] && second.sql(COUNT_SESSIONS) != ["0"]
+            })
+            .await;
     }
 }
 
-/// A host name that can be given to another server. Open connections stay where they are.
-struct Name {
+/// A TCP proxy that imitates a host name which can be pointed at another server. Open connections
+/// stay with their server.
+struct MovableHost {
     port: u16,
-    leads_to: Arc<AtomicU16>,
+    target_port: Arc<AtomicU16>,
     _tasks: JoinSet<()>,
 }
 
-impl Name {
-    async fn start(server: u16) -> Self {
+impl MovableHost {
+    async fn start(server_port: u16) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let port = listener.local_addr().unwrap().port();
-        let leads_to = Arc::new(AtomicU16::new(server));
-        let (mut tasks, now) = (JoinSet::new(), Arc::clone(&leads_to));
+        let target_port = Arc::new(AtomicU16::new(server_port));
+        let mut tasks = JoinSet::new();
+        let current_target = Arc::clone(&target_port);
+
         tasks.spawn(async move {
             let mut connections = JoinSet::new();
             while let Ok((mut client, _)) = listener.accept().await {
-                let server = ("127.0.0.1", now.load(Ordering::Relaxed));
+                let server = ("127.0.0.1", current_target.load(Ordering::Relaxed));
                 connections.spawn(async move {
                     let mut server = TcpStream::connect(server).await?;
                     copy_bidirectional(&mut client, &mut server).await
                 });
             }
         });
+
         Self {
             port,
-            leads_to,
+            target_port,
             _tasks: tasks,
         }
     }
 }
 
-/// Servers of two clusters in one URL are refused, and so are two writable copies of one cluster.
+/// A URL is refused if it lists servers of two clusters, or two writable copies of one cluster.
 #[tokio::test]
 async fn servers_that_are_not_one_cluster_are_refused() {
     let server = PostgresServer::start(PostgresOptions::default());
     let copy = PostgresServer::start(PostgresOptions::default());
-    let stranger = PostgresServer::start(PostgresOptions {
+    let other_cluster = PostgresServer::start(PostgresOptions {
         is_new_cluster: true,
         ..PostgresOptions::default()
     });
-    for (other, why) in [(&stranger, "different clusters"), (&copy, "accept writes")] {
+
+    for (other, expected) in [
+        (&other_cluster, "different clusters"),
+        (&copy, "accept writes"),
+    ] {
         for mode in MODES {
-            let config = at(&url_of(&[&server, other]), mode);
-            let error = fails(config, ErrorCategory::Unsafe).await;
-            assert!(error.to_string().contains(why), "{error}");
+            let config = config_at(&multi_host_url(&[&server, other]), mode);
+            let error = expect_acquire_error(config, ErrorCategory::Unsafe).await;
+            assert!(error.to_string().contains(expected), "{error}");
             assert_eq!(error.reason(), Some("ClusterSplit"), "{error}");
         }
     }
+
     // Two names of one server count as one server.
-    let twice = format!(
+    let two_names = format!(
         "postgres://127.0.0.1:{port},localhost:{port}/postgres",
         port = server.port()
     );
-    works(at(&twice, PostgresMode::Advisory)).await;
-    // The check reports a server that is down, although the primary still serves.
+    assert_locking_works(config_at(&two_names, PostgresMode::Advisory)).await;
+
+    // The check reports a server that is down, even though the primary still works.
     copy.crash();
-    let backend = Postgres::new(at(&url_of(&[&server, &copy]), PostgresMode::Row));
-    take(&backend, &attempt("k")).await;
-    let findings = backend.check().await.unwrap();
+    let sidecar = open_backend(config_at(
+        &multi_host_url(&[&server, &copy]),
+        PostgresMode::Row,
+    ));
+    sidecar.expect_granted(&acquire_request("k")).await;
+
+    let findings = sidecar.backend.check().await.unwrap();
     let down = findings
         .iter()
         .find(|finding| finding.reason == "NodesDown");
@@ -234,10 +265,10 @@ async fn servers_that_are_not_one_cluster_are_refused() {
 }
 
 #[tokio::test]
-async fn a_unix_socket_serves() {
-    let folder = tempfile::tempdir().unwrap();
-    fs::set_permissions(folder.path(), fs::Permissions::from_mode(0o777)).unwrap();
-    let directory = folder.path().display().to_string();
+async fn a_unix_socket_works() {
+    let dir = tempfile::tempdir().unwrap();
+    fs::set_permissions(dir.path(), fs::Permissions::from_mode(0o777)).unwrap();
+    let directory = dir.path().display().to_string();
     let server = PostgresServer::start(PostgresOptions {
         hba: "local all all trust\nhost all all all trust".to_owned(),
         settings: vec![("unix_socket_directories", directory.clone())],
@@ -247,13 +278,18 @@ async fn a_unix_socket_serves() {
         "postgres:///postgres?host={directory}&port={}",
         server.port()
     );
+
     for mode in MODES {
-        works(at(&url, mode)).await;
+        assert_locking_works(config_at(&url, mode)).await;
     }
-    let sidecar = Sidecar::with(at(&url, PostgresMode::Advisory));
-    sidecar.take(&attempt("k")).await;
+
+    let sidecar = spawn_backend(config_at(&url, PostgresMode::Advisory));
+    sidecar.acquire_until_granted(&acquire_request("k")).await;
     let sessions = "SELECT count(*) FROM pg_stat_activity WHERE application_name LIKE 'pawl/%' AND client_addr IS NULL";
     assert_eq!(server.sql(sessions), ["1"]);
+
     server.end_sessions();
-    sidecar.take(&waiting("next")).await;
+    sidecar
+        .acquire_until_granted(&acquire_request("next").queued())
+        .await;
 }

@@ -1,16 +1,19 @@
-//! Calls on existing holds.
+//! Tests of calls on existing holds, and of how calls are batched.
 
 use std::{cell::Cell, sync::Arc, time::Duration};
 
 use futures::future::join_all;
 use pawl_backends::postgres::{PostgresMode, SchemaName, schema_sql};
-use pawl_e2e::server::{
-    distance::{Distance, round_trips},
-    pgbouncer::PgBouncer,
-    postgres::{PostgresOptions, PostgresServer},
+use pawl_e2e::{
+    harness::{AcquireRequestExt as _, BackendHandle, acquire_request, renew_request, wait_for},
+    server::{
+        distance::{Distance, round_trips},
+        pgbouncer::PgBouncer,
+        postgres::{PostgresOptions, PostgresServer},
+    },
 };
 use pawl_lock::{
-    Backend, BackendToken,
+    BackendToken,
     backend::{AcquireRequest, AcquireResponse, HoldGrant, RenewResponse},
     lease::LockMode,
     profile::BackendProfile,
@@ -18,219 +21,263 @@ use pawl_lock::{
 use serde_json::json;
 use tokio::time::{Instant, sleep};
 
-use crate::backends::postgres::helpers::*;
+use super::fixture::{
+    EXTENDED, MODES, acquire_sql, config_at, lock_row, run_during_transaction, spawn_backend,
+    spawn_backend_at, spawn_backend_with_long_timeouts,
+};
 
-/// A renewal can request a new token for a shared hold. It is higher than all tokens that were granted meanwhile, and
-/// the hold keeps it.
+/// A renewal can request a new token for a shared hold. That token is higher than all tokens
+/// granted in the meantime, and the hold keeps it.
 #[tokio::test]
-async fn a_renewal_can_bring_a_new_token() {
+async fn a_renewal_can_request_a_new_token() {
     let server = PostgresServer::start(PostgresOptions::default());
     for mode in MODES {
-        let [a, b] = [(); 2].map(|()| Sidecar::at(&server, mode));
-        let shared = || AcquireRequest {
-            mode: LockMode::Shared,
-            ..attempt("k")
-        };
+        let [a, b] = [(); 2].map(|()| spawn_backend_at(&server, mode));
+        let shared = || acquire_request("k").with_mode(LockMode::Shared);
         let request = shared();
-        let granted = a.take(&request).await;
+        let granted = a.acquire_until_granted(&request).await;
+
         let mut last = granted.token;
         for _ in 0..3 {
             let other = shared();
-            let others = b.take(&other).await;
-            assert!(others.token > last);
-            let mut renewal = renewal(&request, granted);
+            let other_grant = b.acquire_until_granted(&other).await;
+            assert!(other_grant.token > last);
+
+            let mut renewal = renew_request(&request, granted.token);
             renewal.needs_new_token = true;
-            let renewed = a.backend.renew(&renewal).await.expect("it is answered");
+            let renewed = a
+                .backend
+                .renew(&renewal)
+                .await
+                .expect("the call should succeed");
             let RenewResponse::Extended {
                 token: Some(token), ..
             } = renewed
             else {
                 panic!("{mode:?}: {renewed:?}");
             };
-            assert!(token > others.token, "{mode:?}: {token} after {others:?}");
-            assert_eq!(a.take(&request).await.token, token, "asked again");
+            assert!(
+                token > other_grant.token,
+                "{mode:?}: {token} after {other_grant:?}"
+            );
+            assert_eq!(
+                a.acquire_until_granted(&request).await.token,
+                token,
+                "a repeated acquire should return the new token"
+            );
             last = token;
-            let_go(&b.backend, &other, others).await;
+            b.expect_released(&other, other_grant.token).await;
         }
-        let_go(&a.backend, &request, granted).await;
-        let exclusive = attempt("k");
-        let next: BackendToken = b.take(&exclusive).await.token;
+
+        a.expect_released(&request, granted.token).await;
+        let exclusive = acquire_request("k");
+        let next: BackendToken = b.acquire_until_granted(&exclusive).await.token;
         assert!(next > last, "{mode:?}: {next} after {last}");
-        b.backend
-            .abandon(&abandonment(&exclusive))
-            .await
-            .expect("it is answered");
+        b.abandon(&exclusive).await;
     }
 }
 
-/// Renewals of the same moment share a statement. A hold whose row is locked delays no other.
+/// Concurrent renewals share a statement. A hold whose row is locked does not delay the others.
 #[tokio::test]
-async fn renewals_of_one_moment_share_a_statement() {
+async fn concurrent_renewals_share_a_statement() {
     const HOLDS: usize = 200;
     let server = Arc::new(PostgresServer::start(PostgresOptions::default()));
     server.sql("ALTER SYSTEM SET log_statement = 'all'");
     server.sql("SELECT pg_reload_conf()");
-    let sent = |call: &str| {
+    let count_statements = |call: &str| {
         let log = server.log();
         let executed = log.lines().filter(|line| line.contains("execute"));
         executed.filter(|line| line.contains(call)).count()
     };
+
     for mode in MODES {
-        let a = Sidecar::patient(&server, mode);
+        let a = spawn_backend_with_long_timeouts(&server, mode);
         let keys = (0..HOLDS).map(|n| format!("{mode:?}/{n}"));
-        let holds: Vec<_> = keys.map(|key| attempt(&key)).collect();
-        let granted = join_all(holds.iter().map(|hold| a.take(hold))).await;
-        let_go(&a.backend, &holds[7], granted[7]).await;
-        let before = sent("renew_locks(");
+        let holds: Vec<_> = keys.map(|key| acquire_request(&key)).collect();
+        let granted = join_all(holds.iter().map(|hold| a.acquire_until_granted(hold))).await;
+        a.expect_released(&holds[7], granted[7].token).await;
+
+        let before = count_statements("renew_locks(");
         let locker = lock_row(&server, &holds[8].key).await;
-        let answered = Cell::new(0);
+        let completed = Cell::new(0);
         let renewals = holds.iter().zip(&granted).map(|(hold, granted)| {
-            let (a, answered, renewal) = (&a, &answered, renewal(hold, *granted));
+            let a = &a;
+            let completed = &completed;
+            let renewal = renew_request(hold, granted.token);
             async move {
-                let renewed = a.backend.renew(&renewal).await.expect("it is answered");
-                answered.set(answered.get() + 1);
-                (renewed, answered.get())
+                let renewed = a
+                    .backend
+                    .renew(&renewal)
+                    .await
+                    .expect("the call should succeed");
+                completed.set(completed.get() + 1);
+                (renewed, completed.get())
             }
         });
         let renewed = join_all(renewals).await;
-        locker.join().expect("it unlocked the row");
+        locker.join().expect("the row should be unlocked");
+
         for (n, (renewed, _)) in renewed.iter().enumerate() {
             let is_extended = matches!(renewed, RenewResponse::Extended { .. });
             assert_eq!(is_extended, n != 7, "{mode:?}: hold {n}: {renewed:?}");
         }
         assert_eq!(
             renewed[8].1, HOLDS,
-            "{mode:?}: others waited for the locked row"
+            "{mode:?}: other renewals waited for the locked row"
         );
-        // One for all, and repetitions while the row is locked.
-        let statements = sent("renew_locks(") - before;
+
+        // There is one statement for the batch, plus retries while the row is locked.
+        let statements = count_statements("renew_locks(") - before;
         assert!((2..=8).contains(&statements), "{mode:?}: {statements}");
     }
 }
 
-/// A joint acquire or release waits for no locked row, so the other keys are answered at once. A joint acquire does not lock the keys
-/// that others hold either, so their renewals are not delayed.
+/// A batch of acquires or releases does not wait for a locked row, so the other keys get their
+/// responses immediately. A batch of acquires also does not lock the rows of keys that others hold,
+/// so their renewals are not delayed.
 #[tokio::test]
 async fn a_locked_row_delays_no_other_key() {
     const KEYS: usize = 40;
-    const BUSY: usize = 20;
-    const LOCKED: usize = BUSY + 3;
+    const BUSY_KEYS: usize = 20;
+    const LOCKED_INDEX: usize = BUSY_KEYS + 3;
     let server = Arc::new(PostgresServer::start(PostgresOptions::default()));
     for mode in MODES {
-        let [a, b] = [(); 2].map(|()| Sidecar::patient(&server, mode));
-        let_go_all(&a, try_all(&a, mode, KEYS).await).await;
-        let busy = try_all(&b, mode, BUSY).await;
-        assert_eq!(busy.len(), BUSY);
+        let [a, b] = [(); 2].map(|()| spawn_backend_with_long_timeouts(&server, mode));
+        release_all(&a, try_acquire_all(&a, mode, KEYS).await).await;
+        let busy = try_acquire_all(&b, mode, BUSY_KEYS).await;
+        assert_eq!(busy.len(), BUSY_KEYS);
 
         let wanted: Vec<_> = (0..KEYS)
-            .map(|n| attempt(&format!("{mode:?}/{n}")))
+            .map(|n| acquire_request(&format!("{mode:?}/{n}")))
             .collect();
-        let locker = lock_row(&server, &wanted[LOCKED].key).await;
+        let locker = lock_row(&server, &wanted[LOCKED_INDEX].key).await;
         let tries = wanted.iter().map(async |hold| {
-            let acquired = a.backend.acquire(hold).await.expect("it is answered");
+            let acquired = a.acquire(hold).await;
             (acquired, !locker.is_finished())
         });
         let renewals = async {
             sleep(Duration::from_millis(100)).await;
-            let renewals = busy.iter().map(|(hold, granted)| b.renew(hold, *granted));
+            let renewals = busy
+                .iter()
+                .map(|(hold, granted)| b.renew_until_response(hold, granted.token));
             let renewed = join_all(renewals).await;
             assert!(renewed.iter().all(|renewed| *renewed == EXTENDED));
             assert!(!locker.is_finished(), "{mode:?}: the renewals waited");
         };
-        let (tried, ()) = tokio::join!(join_all(tries), renewals);
+        let (results, ()) = tokio::join!(join_all(tries), renewals);
+
         let mut held = Vec::new();
-        for (n, (hold, (acquired, is_prompt))) in wanted.iter().zip(tried).enumerate() {
+        for (n, (hold, (acquired, is_prompt))) in wanted.iter().zip(results).enumerate() {
             let AcquireResponse::Granted(granted) = acquired else {
-                assert!(n < BUSY, "{mode:?}: key {n}: {acquired:?}");
+                assert!(n < BUSY_KEYS, "{mode:?}: key {n}: {acquired:?}");
                 continue;
             };
-            assert!(n >= BUSY, "{mode:?}: key {n} has two holders");
-            assert!(is_prompt || n == LOCKED, "{mode:?}: acquire of key {n}");
+            assert!(n >= BUSY_KEYS, "{mode:?}: key {n} has two holders");
+            assert!(
+                is_prompt || n == LOCKED_INDEX,
+                "{mode:?}: acquire of key {n}"
+            );
             held.push((hold, granted));
         }
-        locker.join().expect("it unlocked the row");
+        locker.join().expect("the row should be unlocked");
 
-        let locker = lock_row(&server, &wanted[LOCKED].key).await;
+        let locker = lock_row(&server, &wanted[LOCKED_INDEX].key).await;
         let releases = held.iter().map(async |(hold, granted)| {
-            let_go(&a.backend, hold, *granted).await;
-            if hold.key != wanted[LOCKED].key {
-                b.take(&attempt(hold.key.as_str())).await;
+            a.expect_released(hold, granted.token).await;
+            if hold.key != wanted[LOCKED_INDEX].key {
+                b.acquire_until_granted(&acquire_request(hold.key.as_str()))
+                    .await;
                 assert!(!locker.is_finished(), "{mode:?}: {} waited", hold.key);
             }
         });
         join_all(releases).await;
-        locker.join().expect("it unlocked the row");
+        locker.join().expect("the row should be unlocked");
     }
 }
 
-/// A row stays locked, whose key one sidecar holds and another one wants. Both renew their other holds in time.
+/// One sidecar holds a key and another one wants it, while the key's row stays locked. Both
+/// sidecars renew their other holds in time.
 #[tokio::test]
-async fn a_row_that_stays_locked_costs_no_other_hold() {
+async fn other_holds_survive_a_row_that_stays_locked() {
     const TTL: Duration = Duration::from_secs(2);
     let server = Arc::new(PostgresServer::start(PostgresOptions::default()));
     let pooler = PgBouncer::start(&server, "transaction", 4);
-    let [direct, pooled] = [server.url(), pooler.url()];
+    let direct = server.url();
+    let pooled = pooler.url();
     for (mode, url) in [
         (PostgresMode::Advisory, &direct),
         (PostgresMode::Row, &direct),
         (PostgresMode::Row, &pooled),
     ] {
-        let lasting = |name: &str| AcquireRequest {
-            ttl: ttl(TTL),
-            ..attempt(&format!("{mode:?}/{name}"))
-        };
-        let sidecars = [(); 2].map(|()| Sidecar::with(at(url, mode)));
-        // It cannot be renewed while its row is locked, so it has a long ttl.
-        let locked = attempt(&format!("{mode:?}/{}/locked", url == &pooled));
-        let granted = sidecars[0].take(&locked).await;
+        let short_attempt = |name: &str| acquire_request(&format!("{mode:?}/{name}")).with_ttl(TTL);
+        let sidecars = [(); 2].map(|()| spawn_backend(config_at(url, mode)));
+        // This hold needs a long ttl, because it cannot be renewed while its row is locked.
+        let locked = acquire_request(&format!("{mode:?}/{}/locked", url == &pooled));
+        let granted = sidecars[0].acquire_until_granted(&locked).await;
+
         let mut held = Vec::new();
         for n in 0..8 {
-            let (sidecar, hold) = (&sidecars[n % 2], lasting(&n.to_string()));
-            held.push((sidecar, sidecar.take(&hold).await, hold));
+            let sidecar = &sidecars[n % 2];
+            let hold = short_attempt(&n.to_string());
+            held.push((sidecar, sidecar.acquire_until_granted(&hold).await, hold));
         }
+
         let locker = lock_row(&server, &locked.key).await;
-        let renews_locked = async {
+        let renew_locked = async {
             while !locker.is_finished() {
-                let renewal = renewal(&locked, granted);
+                let renewal = renew_request(&locked, granted.token);
                 drop(sidecars[0].backend.renew(&renewal).await);
                 sleep(Duration::from_millis(5)).await;
             }
         };
-        let wants_locked = async {
+
+        let acquire_locked = async {
             while !locker.is_finished() {
                 let key = locked.key.clone();
                 let wanted = AcquireRequest {
                     key,
-                    ..lasting("wanted")
+                    ..short_attempt("wanted")
                 };
                 drop(sidecars[1].backend.acquire(&wanted).await);
                 sleep(Duration::from_millis(5)).await;
             }
         };
-        let others = held.iter().map(async |(sidecar, granted, hold)| {
+
+        let renew_others = held.iter().map(async |(sidecar, granted, hold)| {
             while !locker.is_finished() {
                 let start = Instant::now();
-                assert_eq!(sidecar.renew(hold, *granted).await, EXTENDED);
+                assert_eq!(
+                    sidecar.renew_until_response(hold, granted.token).await,
+                    EXTENDED
+                );
                 let took = start.elapsed();
                 assert!(took < TTL / 3, "{mode:?} at {url}: {took:?}");
                 sleep(Duration::from_millis(5)).await;
             }
         });
-        tokio::join!(renews_locked, wants_locked, join_all(others));
-        locker.join().expect("it unlocked the row");
-        assert_eq!(sidecars[0].renew(&locked, granted).await, EXTENDED);
+
+        tokio::join!(renew_locked, acquire_locked, join_all(renew_others));
+        locker.join().expect("the row should be unlocked");
+        assert_eq!(
+            sidecars[0]
+                .renew_until_response(&locked, granted.token)
+                .await,
+            EXTENDED
+        );
     }
 }
 
-/// The same attempt twice in a joint call fails none of the others. It is granted once, and the repetition is requested alone.
+/// If a batch contains the same attempt twice, the other attempts still succeed. The duplicate is
+/// granted once, and its second occurrence is left to be sent on its own.
 #[test]
-fn a_joint_call_grants_a_repeated_attempt_once() {
+fn a_batch_grants_a_duplicate_attempt_once() {
     let server = PostgresServer::start(PostgresOptions::default());
     server.sql(&schema_sql(&SchemaName::default()));
     let requests = [("a", 1), ("b", 2), ("a", 1)].map(|(key, hold)| {
         json!({"key": key, "hold": format!("{hold:032}"), "ttl_ms": 60_000, "idle": false, "owner": "me"})
     });
     let requests = json!(requests);
+
     for round in ["new", "used"] {
         let acquired = server.sql(&format!(
             "SELECT FROM pawl.enter_epoch(60000) OFFSET 1; SELECT json_typeof(answer) \
@@ -242,55 +289,62 @@ fn a_joint_call_grants_a_repeated_attempt_once() {
     }
 }
 
-/// Callers that wait for the same connection share statements. Two sidecars that want the same keys exclude each other, and leave no
-/// advisory lock behind.
+/// Callers that wait for the same connection share statements. Two sidecars that want the same keys
+/// exclude each other, and leave no advisory locks behind.
 #[tokio::test]
-async fn callers_at_the_same_time_share_statements() {
+async fn concurrent_callers_share_statements() {
     const KEYS: usize = 200;
     let server = PostgresServer::start(PostgresOptions::default());
     server.sql("ALTER SYSTEM SET log_statement = 'all'");
     server.sql("SELECT pg_reload_conf()");
-    let sent = || {
+    let count_statements = || {
         let log = server.log();
         let executed = log.lines().filter(|line| line.contains("execute"));
         executed.filter(|line| !line.contains("show_holds")).count()
     };
+
     for mode in MODES {
-        let sidecars = [(); 2].map(|()| Sidecar::at(&server, mode));
+        let sidecars = [(); 2].map(|()| spawn_backend_at(&server, mode));
         for sidecar in &sidecars {
-            let_go_all(sidecar, try_all(sidecar, mode, 1).await).await;
+            release_all(sidecar, try_acquire_all(sidecar, mode, 1).await).await;
         }
-        let before = sent();
-        let held = try_all(&sidecars[0], mode, KEYS).await;
+
+        let before = count_statements();
+        let held = try_acquire_all(&sidecars[0], mode, KEYS).await;
         assert_eq!(held.len(), KEYS);
-        let_go_all(&sidecars[0], held).await;
-        let statements = sent() - before;
+        release_all(&sidecars[0], held).await;
+        let statements = count_statements() - before;
         assert!(statements < KEYS / 5, "{mode:?}: {statements} statements");
+
         for round in 0..10 {
             let [a, b] = &sidecars;
-            let (a, b) = tokio::join!(try_all(a, mode, KEYS), try_all(b, mode, KEYS));
+            let (a, b) = tokio::join!(
+                try_acquire_all(a, mode, KEYS),
+                try_acquire_all(b, mode, KEYS)
+            );
             assert_eq!(a.len() + b.len(), KEYS, "{mode:?}: round {round}");
             for (hold, _) in &a {
                 assert!(b.iter().all(|(other, _)| other.key != hold.key), "{hold:?}");
             }
             let [first, second] = &sidecars;
-            tokio::join!(let_go_all(first, a), let_go_all(second, b));
+            tokio::join!(release_all(first, a), release_all(second, b));
         }
+
         let locks = "SELECT count(*) FROM pg_locks WHERE locktype = 'advisory'";
-        while server.sql(locks) != ["0"] {
-            sleep(Duration::from_millis(10)).await;
-        }
+        wait_for("all advisory locks to be released")
+            .until(async || server.sql(locks) == ["0"])
+            .await;
     }
 }
 
-/// Tries to acquire all keys at the same time, and returns the holds that were granted.
-async fn try_all(
-    sidecar: &Sidecar,
+/// Tries to acquire `key_count` keys concurrently, and returns the holds that were granted.
+async fn try_acquire_all(
+    sidecar: &BackendHandle,
     mode: PostgresMode,
-    keys: usize,
+    key_count: usize,
 ) -> Vec<(AcquireRequest, HoldGrant)> {
-    let tries = (0..keys).map(|n| async move {
-        let hold = attempt(&format!("{mode:?}/{n}"));
+    let tries = (0..key_count).map(|n| async move {
+        let hold = acquire_request(&format!("{mode:?}/{n}"));
         match sidecar.backend.acquire(&hold).await {
             Ok(AcquireResponse::Granted(granted)) => Some((hold, granted)),
             Ok(AcquireResponse::Busy(_)) => None,
@@ -300,41 +354,45 @@ async fn try_all(
     join_all(tries).await.into_iter().flatten().collect()
 }
 
-async fn let_go_all(sidecar: &Sidecar, held: Vec<(AcquireRequest, HoldGrant)>) {
+async fn release_all(sidecar: &BackendHandle, held: Vec<(AcquireRequest, HoldGrant)>) {
     join_all(
         held.iter()
-            .map(|(hold, granted)| let_go(&sidecar.backend, hold, *granted)),
+            .map(|(hold, granted)| sidecar.expect_released(hold, granted.token)),
     )
     .await;
 }
 
-/// An acquire that waits for the row of its key decides on what the row says afterwards, not on what its statement saw first.
+/// An acquire that had to wait for its key's row decides based on the row as it is afterwards, not
+/// on its statement's initial snapshot.
 #[test]
 fn an_acquire_decides_after_it_has_waited_for_the_row() {
     let server = PostgresServer::start(PostgresOptions::default());
-    let acquire = acquire_sql;
-    let release =
+    let release_sql =
         |key: &str, hold: u32| format!("SELECT pawl.release_lock('s', '{key}', '{hold:032}');");
     server.sql(&schema_sql(&SchemaName::default()));
+
     for key in ["new", "used"] {
         if key == "used" {
-            assert_eq!(server.sql(&acquire(key, 1, "NULL")), ["granted"]);
-            assert_eq!(server.sql(&release(key, 1)), ["true"]);
+            assert_eq!(server.sql(&acquire_sql(key, 1, "NULL")), ["granted"]);
+            assert_eq!(server.sql(&release_sql(key, 1)), ["true"]);
         }
+
         let abandoned = format!(
             "SELECT pawl.abandon_lock('s', '{key}', '{:032}', 60000);",
             2
         );
-        let place = [
-            acquire(key, 3, "NULL"),
-            acquire(key, 4, "1000"),
-            release(key, 3),
+        let queued = [
+            acquire_sql(key, 3, "NULL"),
+            acquire_sql(key, 4, "1000"),
+            release_sql(key, 3),
         ]
         .concat();
-        // An abandoned attempt, and a place in the queue of a free key.
-        for (change, hold, expected) in [(abandoned, 2, "late"), (place, 5, "busy")] {
+
+        // The concurrent transaction either abandons the attempt, or leaves a free key with a queue
+        // entry.
+        for (change, hold, expected) in [(abandoned, 2, "late"), (queued, 5, "busy")] {
             assert_eq!(
-                during(&server, &change, &acquire(key, hold, "NULL")),
+                run_during_transaction(&server, &change, &acquire_sql(key, hold, "NULL")),
                 [expected],
                 "{key}"
             );
@@ -343,7 +401,8 @@ fn an_acquire_decides_after_it_has_waited_for_the_row() {
     }
 }
 
-/// The cost of a batch does not depend on how many keys there are, also in a table that the planner knows nothing of.
+/// The cost of a batch does not depend on the number of keys in the table, even if the planner has
+/// no statistics for it.
 #[test]
 fn a_batch_of_renewals_reads_only_its_own_rows() {
     const KEYS: u32 = 3_000;
@@ -353,11 +412,13 @@ fn a_batch_of_renewals_reads_only_its_own_rows() {
         ..PostgresOptions::default()
     });
     server.sql(&schema_sql(&SchemaName::default()));
+
     let granted = server.sql(&format!(
         "SELECT FROM pawl.enter_epoch(60000) OFFSET 1; SELECT count(pawl.acquire_free('s', 'k' || n, lpad(n::text, 32, '0')::uuid, \
          60000, false, 'me', 'c', 9000000000000000)) FROM generate_series(1, {KEYS}) n"
     ));
     assert_eq!(granted, [KEYS.to_string()]);
+
     let requests = format!(
         "SELECT json_agg(json_build_object('key', 'k' || n, 'hold', lpad(n::text, 32, '0'), 'shared', false, 'ttl_ms', 60000, \
          'owner', 'me')) FROM generate_series(1, {HOLDS}) n"
@@ -367,27 +428,29 @@ fn a_batch_of_renewals_reads_only_its_own_rows() {
          WHERE answer -> 'error' IS NULL; \
          SELECT seq_tup_read + idx_tup_fetch FROM pg_stat_xact_user_tables WHERE relname = 'locks'; COMMIT"
     ));
-    let [count, read] = &*renewed else {
+
+    let [count, rows_read] = &*renewed else {
         panic!("{renewed:?}")
     };
     assert_eq!(*count, HOLDS.to_string());
-    let read: u32 = read.parse().unwrap();
-    assert!(read <= 2 * HOLDS, "{read} rows were read");
+    let rows_read: u32 = rows_read.parse().unwrap();
+    assert!(rows_read <= 2 * HOLDS, "{rows_read} rows were read");
 }
 
-/// The cost of a lock for a fresh key is that of `docs/development/servers.md`.
+/// Locking a new key costs what `docs/development/servers.md` states.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_cold_cycle_is_two_round_trips() {
-    let near = PostgresServer::start(PostgresOptions::default());
-    let server = Distance::to(near.port()).await;
+async fn a_cold_cycle_takes_two_round_trips() {
+    let server = PostgresServer::start(PostgresOptions::default());
+    let distance = Distance::to(server.port()).await;
     for mode in MODES {
-        let url = format!("postgres://127.0.0.1:{}/postgres", server.port());
-        let a = Sidecar::with(at(&url, mode));
+        let url = format!("postgres://127.0.0.1:{}/postgres", distance.port());
+        let a = spawn_backend(config_at(&url, mode));
         let cycle = async |number| {
-            let hold = attempt(&format!("{mode:?}/{number}"));
-            let granted = a.take(&hold).await;
-            let_go(&a.backend, &hold, granted).await;
+            let hold = acquire_request(&format!("{mode:?}/{number}"));
+            let granted = a.acquire_until_granted(&hold).await;
+            a.expect_released(&hold, granted.token).await;
         };
+
         let counted = round_trips(cycle).await;
         assert_eq!(counted, BackendProfile::POSTGRES.round_trips, "{mode:?}");
     }

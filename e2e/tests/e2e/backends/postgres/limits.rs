@@ -1,103 +1,122 @@
-//! Servers that are full, read-only or slow, and calls whose caller has left.
+//! Tests with servers that are full, read-only or slow, and with cancelled calls.
 
 use std::time::Duration;
 
 use futures::future::join_all;
-use pawl_backends::postgres::{Postgres, PostgresMode};
-use pawl_e2e::server::postgres::{PostgresOptions, PostgresServer};
-use pawl_lock::{
-    Backend,
-    backend::{AbandonResponse, AcquireRequest, AcquireResponse, CallOutcome, ErrorCategory},
+use pawl_backends::postgres::PostgresMode;
+use pawl_e2e::{
+    harness::{
+        AcquireRequestExt as _, BackendHandle, acquire_request, release_request, renew_request,
+        wait_for,
+    },
+    server::postgres::{PostgresOptions, PostgresServer},
 };
+use pawl_lock::backend::{AbandonResponse, AcquireResponse, CallOutcome, ErrorCategory};
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::backends::postgres::helpers::*;
+use super::fixture::{
+    EXTENDED, MODES, as_user, config_at, open_backend, spawn_backend_at, wait_for_advisory_locks,
+};
 
-/// P7: the server has no connection left. Existing holds are renewed. New callers get an error with the reason, and are
-/// served as soon as a connection is free.
+/// While the server has no free connections, existing holds are still renewed. New callers get an
+/// error with the reason, and succeed as soon as a connection is free.
 #[tokio::test]
-async fn used_up_connections_do_not_touch_holds() {
+async fn holds_survive_when_the_server_runs_out_of_connections() {
     let server = PostgresServer::start(PostgresOptions {
         max_connections: 8,
         ..PostgresOptions::default()
     });
-    // The sidecars connect as an ordinary user, because the server reserves connections for the superuser.
+
+    // The sidecars connect as an ordinary user, because the server reserves connections for the
+    // superuser.
     server.sql("CREATE ROLE app LOGIN; GRANT CREATE ON DATABASE postgres TO app");
-    let as_app = || as_user(at(&server.url(), PostgresMode::Advisory), "app", "");
-    let a = Postgres::new(as_app());
-    let request = attempt("k");
-    let Ok(AcquireResponse::Granted(granted)) = a.acquire(&request).await else {
-        panic!("it is free");
-    };
-    let others: Vec<Postgres> = (0..7).map(|_| Postgres::new(as_app())).collect();
+    let as_app = || as_user(config_at(&server.url(), PostgresMode::Advisory), "app", "");
+
+    let a = open_backend(as_app());
+    let request = acquire_request("k");
+    let granted = a.expect_granted(&request).await;
+
+    let others: Vec<BackendHandle> = (0..7).map(|_| open_backend(as_app())).collect();
     let mut refused = None;
     for other in &others {
-        if let Err(error) = other.acquire(&attempt("other")).await {
+        if let Err(error) = other.backend.acquire(&acquire_request("other")).await {
             refused = Some(error);
         }
     }
-    let error = refused.expect("there are fewer connections than that");
+    let error = refused.expect("the server should run out of connections");
     assert_eq!(
         (error.category(), error.outcome()),
         (ErrorCategory::Unavailable, CallOutcome::NotApplied),
         "{error}"
     );
     assert!(error.to_string().contains("53300"), "{error}");
-    let renewed = a
-        .renew(&renewal(&request, granted))
-        .await
-        .expect("it has its own");
+
+    let renewed = a.renew(&request, granted.token).await;
     assert_eq!(renewed, EXTENDED);
-    let late = Postgres::new(as_app());
+
+    let late = open_backend(as_app());
     drop(others);
-    let start = Instant::now();
-    while let Err(error) = late.acquire(&attempt("late")).await {
-        assert!(start.elapsed() < PATIENCE, "it does not heal: {error}");
-        sleep(Duration::from_millis(20)).await;
-    }
+    wait_for("a connection to become free")
+        .until_ok(async || late.backend.acquire(&acquire_request("late")).await)
+        .await;
 }
 
-/// P7: the server turns read-only for a second. No lock is granted meanwhile, and no hold is lost.
+/// The server becomes read-only for a second. During that time no lock is granted and no hold is
+/// lost.
 #[tokio::test]
 async fn a_read_only_server_grants_nothing_and_loses_nothing() {
-    for mode in [PostgresMode::Advisory, PostgresMode::Row] {
+    for mode in MODES {
         let server = PostgresServer::start(PostgresOptions::default());
-        let a = Sidecar::at(&server, mode);
-        let request = attempt("k");
-        let granted = a.take(&request).await;
+        let a = spawn_backend_at(&server, mode);
+        let request = acquire_request("k");
+        let granted = a.acquire_until_granted(&request).await;
+
         server.set_read_only(true);
-        let start = Instant::now();
-        let error = loop {
-            let next = attempt("other");
-            match a.backend.acquire(&next).await {
-                Err(error) => break error,
-                Ok(AcquireResponse::Granted(other)) => {
-                    a.backend.release(&release(&next, other)).await.ok();
+        let error = wait_for("the server to become read-only")
+            .until_ok(async || {
+                let next = acquire_request("other");
+                let response = match a.backend.acquire(&next).await {
+                    Ok(response) => response,
+                    Err(error) => return Ok(error),
+                };
+                if let AcquireResponse::Granted(other) = &response {
+                    a.backend
+                        .release(&release_request(&next, other.token))
+                        .await
+                        .ok();
                 }
-                Ok(AcquireResponse::Busy(_)) => {}
-            }
-            assert!(start.elapsed() < PATIENCE, "it did not turn read-only");
-        };
+                Err(response)
+            })
+            .await;
         assert_eq!(
             (error.category(), error.outcome()),
             (ErrorCategory::Unavailable, CallOutcome::NotApplied),
             "{mode:?}: {error}"
         );
+
         assert!(
-            a.backend.renew(&renewal(&request, granted)).await.is_err(),
+            a.backend
+                .renew(&renew_request(&request, granted.token))
+                .await
+                .is_err(),
             "{mode:?}"
         );
+
         sleep(Duration::from_secs(1)).await;
         server.set_read_only(false);
-        let accepting = Instant::now();
-        assert_eq!(a.renew(&request, granted).await, EXTENDED);
-        let took = accepting.elapsed();
+        let writable_at = Instant::now();
+        assert_eq!(
+            a.renew_until_response(&request, granted.token).await,
+            EXTENDED
+        );
+        let took = writable_at.elapsed();
         assert!(took < Duration::from_secs(3), "{mode:?}: {took:?}");
-        assert!(a.is_busy(&attempt("k")).await, "{mode:?}");
+        assert!(a.is_busy(&acquire_request("k")).await, "{mode:?}");
     }
 }
 
-/// P7: a session takes only its share of the server's lock table, however many keys it holds. So that table is never full.
+/// A session uses only its share of the server's lock table, however many keys it holds, so the
+/// table never fills up.
 #[tokio::test]
 async fn holds_do_not_fill_the_lock_table() {
     let server = PostgresServer::start(PostgresOptions {
@@ -105,92 +124,94 @@ async fn holds_do_not_fill_the_lock_table() {
         settings: vec![("max_locks_per_transaction", "10".to_owned())],
         ..PostgresOptions::default()
     });
-    let a = Sidecar::at(&server, PostgresMode::Advisory);
+    let a = spawn_backend_at(&server, PostgresMode::Advisory);
+
     let held = (0..3_000).map(async |number| {
-        let request = attempt(&format!("k{number}"));
-        (take(&a.backend, &request).await, request)
+        let request = acquire_request(&format!("k{number}"));
+        (a.expect_granted(&request).await, request)
     });
     let held = join_all(held).await;
-    until_locks(&server, 10).await;
+    wait_for_advisory_locks(&server, 10).await;
+
     join_all(
         held[1..]
             .iter()
-            .map(|(granted, request)| let_go(&a.backend, request, *granted)),
+            .map(|(granted, request)| a.expect_released(request, granted.token)),
     )
     .await;
-    until_locks(&server, 1).await;
+    wait_for_advisory_locks(&server, 1).await;
 }
 
-/// P9: waiters that are cancelled at any point of their call leave no lock, no place and no hold.
+/// Waiters that are cancelled at any point of their call leave no advisory lock, no queue entry and
+/// no hold behind.
 #[tokio::test]
-async fn cancelled_waiters_leave_no_orphan() {
+async fn cancelled_waiters_leave_nothing_behind() {
     let server = PostgresServer::start(PostgresOptions::default());
-    let [a, b] = [(); 2].map(|()| Sidecar::at(&server, PostgresMode::Advisory));
-    let held = attempt("k");
-    let granted = a.take(&held).await;
+    let [a, b] = [(); 2].map(|()| spawn_backend_at(&server, PostgresMode::Advisory));
+    let held = acquire_request("k");
+    let granted = a.acquire_until_granted(&held).await;
+
     for round in 0..60 {
-        let request = waiting(if round % 2 == 0 { "k" } else { "free" });
-        let patience = Duration::from_micros(50 * round);
-        drop(timeout(patience, b.backend.acquire(&request)).await);
-        let abandoned = b.backend.abandon(&abandonment(&request)).await;
-        assert_eq!(abandoned.expect("it is answered"), AbandonResponse::Settled);
+        let request = acquire_request(if round % 2 == 0 { "k" } else { "free" }).queued();
+        let cancel_after = Duration::from_micros(50 * round);
+        drop(timeout(cancel_after, b.backend.acquire(&request)).await);
+        assert_eq!(b.abandon(&request).await, AbandonResponse::Settled);
     }
-    until_locks(&server, 1).await;
+
+    wait_for_advisory_locks(&server, 1).await;
     assert_eq!(server.sql("SELECT count(*) FROM pawl.waiters"), ["0"]);
     assert_eq!(server.sql("SELECT count(*) FROM pawl.holds"), ["1"]);
-    a.backend.release(&release(&held, granted)).await.unwrap();
-    b.take(&attempt("k")).await;
+
+    a.release(&held, granted.token).await;
+    b.acquire_until_granted(&acquire_request("k")).await;
 }
 
-/// A call that reaches the server only after its ttl is refused, because its caller has given up and may not learn of
-/// the grant.
+/// A call that reaches the server after its ttl is refused, because its caller has given up and
+/// might never learn of the grant.
 #[tokio::test]
 async fn a_late_call_is_not_granted() {
-    for mode in [PostgresMode::Advisory, PostgresMode::Row] {
+    for mode in MODES {
         let server = PostgresServer::start(PostgresOptions::default());
-        let a = Sidecar::at(&server, mode);
-        a.take(&attempt("other")).await;
-        let request = AcquireRequest {
-            ttl: ttl(Duration::from_millis(300)),
-            ..attempt("k")
-        };
+        let a = spawn_backend_at(&server, mode);
+        a.acquire_until_granted(&acquire_request("other")).await;
+        let request = acquire_request("k").with_ttl(Duration::from_millis(300));
+
         server.pause();
         let late = a.backend.acquire(&request);
-        let wait = async {
+        let resume_later = async {
             sleep(Duration::from_millis(600)).await;
             server.resume();
         };
-        let (answer, ()) = tokio::join!(late, wait);
-        let error = answer.expect_err("it came too late");
+        let (result, ()) = tokio::join!(late, resume_later);
+
+        let error = result.expect_err("the call should be too late");
         assert_eq!(
             (error.category(), error.outcome()),
             (ErrorCategory::Unavailable, CallOutcome::NotApplied),
             "{mode:?}: {error}"
         );
-        a.take(&attempt("k")).await;
+        a.acquire_until_granted(&acquire_request("k")).await;
     }
 }
 
-/// An abandoned attempt is refused even if its call arrives later, on the same connection or on another one.
+/// An abandoned attempt is refused even if its call arrives later, on the same connection or on
+/// another one.
 #[tokio::test]
 async fn an_abandoned_attempt_is_never_granted() {
     let server = PostgresServer::start(PostgresOptions::default());
     for mode in MODES {
-        let [a, b] = [(); 2].map(|()| Sidecar::at(&server, mode));
-        let request = attempt("k");
-        let abandoned = a.backend.abandon(&abandonment(&request)).await;
-        assert_eq!(abandoned.expect("it is answered"), AbandonResponse::Settled);
+        let [a, b] = [(); 2].map(|()| spawn_backend_at(&server, mode));
+        let request = acquire_request("k");
+        assert_eq!(a.abandon(&request).await, AbandonResponse::Settled);
+
         for sidecar in [&a, &b] {
-            let late = sidecar.backend.acquire(&request).await;
-            let error = late.expect_err("it was given up");
+            let error = sidecar.expect_error(&request).await;
             assert_eq!(error.outcome(), CallOutcome::NotApplied, "{error}");
         }
-        let granted = b.take(&attempt("k")).await;
+
+        let granted = b.acquire_until_granted(&acquire_request("k")).await;
         assert!(granted.token.get() > 0);
-        b.backend
-            .abandon(&abandonment(&attempt("k")))
-            .await
-            .expect("it is answered");
+        b.abandon(&acquire_request("k")).await;
         server.sql("DELETE FROM pawl.locks");
     }
 }

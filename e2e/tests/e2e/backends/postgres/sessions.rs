@@ -1,251 +1,315 @@
-//! Faults of sidecars and their sessions: when a hold must be lost, and when its key is free again.
+//! Tests with failing sidecars and sessions: when a hold must be lost, and when its key becomes
+//! free again.
 
-use std::time::Duration;
+use std::{thread, time::Duration};
 
 use pawl_backends::postgres::PostgresMode;
-use pawl_e2e::server::{
-    postgres::{PostgresOptions, PostgresServer, boot_clock},
-    wire::Wire,
+use pawl_e2e::{
+    harness::{AcquireRequestExt as _, acquire_request, wait_for},
+    server::{
+        postgres::{PostgresOptions, PostgresServer, boot_clock},
+        wire::Wire,
+    },
 };
-use pawl_lock::backend::{AcquireRequest, BackendEvent, RenewResponse};
+use pawl_lock::backend::{BackendEvent, RenewResponse};
 use tokio::time::{Instant, sleep};
 
-use crate::backends::postgres::helpers::*;
+use super::fixture::{
+    EXTENDED, MODES, config_at, count_advisory_locks,
+    holders::{FrozenSidecar, start_holder, start_holder_behind},
+    spawn_backend_at, wait_for_advisory_locks,
+};
 
-/// P1: the key of a killed sidecar stays held until the deadline that the application received, because the application
-/// may still run. Then it is free.
+/// The key of a killed sidecar stays held until the deadline that was reported to the application,
+/// because the application may still be running. After that the key is free.
 #[tokio::test]
-async fn a_killed_sidecar_keeps_its_keys_until_the_promised_expiry() {
+async fn a_killed_sidecar_keeps_its_keys_until_the_reported_expiry() {
     for mode in MODES {
         let server = PostgresServer::start(PostgresOptions::default());
-        let holder = holder(&server, &format!("{mode:?}"), "k", Duration::from_secs(2));
-        let waiter = Sidecar::at(&server, mode);
-        let request = waiting("k");
+        let holder = start_holder(&server.url(), mode, "k", Duration::from_secs(2));
+        let waiter = spawn_backend_at(&server, mode);
+        let request = acquire_request("k").queued();
         assert!(waiter.is_busy(&request).await);
+
         holder.kill();
-        let belief = holder.belief();
-        let granted = waiter.take(&request).await;
-        let freed = boot_clock();
-        assert!(freed > belief.deadline, "{mode:?}: before the time told");
-        let late = freed.saturating_since(belief.deadline);
-        assert!(late < Duration::from_secs(2), "{mode:?}: {late:?} late");
-        assert!(granted.token.get() > belief.token);
+        let reported = holder.belief();
+        let granted = waiter.acquire_until_granted(&request).await;
+        let freed_at = boot_clock();
+
+        assert!(
+            freed_at > reported.deadline,
+            "{mode:?}: the key was freed before the reported expiry"
+        );
+        let delay = freed_at.saturating_since(reported.deadline);
+        assert!(delay < Duration::from_secs(2), "{mode:?}: {delay:?} late");
+        assert!(granted.token.get() > reported.token);
     }
 }
 
-/// S2 at this backend: a sidecar that is stopped for longer than its ttl keeps its connection. Its key is free soon
-/// after the deadline, and not before. When the sidecar resumes, it reports the lease as lost before it renews.
+/// A sidecar that is paused for longer than its ttl keeps its connection. Its key becomes free soon
+/// after the deadline, and not before. When the sidecar resumes, it reports the lease as lost
+/// instead of renewing it.
 #[tokio::test]
-async fn a_stopped_sidecar_loses_its_keys_after_its_ttl() {
+async fn a_paused_sidecar_loses_its_keys_after_its_ttl() {
     for mode in MODES {
         let server = PostgresServer::start(PostgresOptions::default());
         let ttl = Duration::from_secs(2);
-        let holder = holder(&server, &format!("{mode:?}"), "k", ttl);
-        let waiter = Sidecar::at(&server, mode);
-        let request = waiting("k");
+        let holder = start_holder(&server.url(), mode, "k", ttl);
+        let waiter = spawn_backend_at(&server, mode);
+        let request = acquire_request("k").queued();
+
         holder.pause();
-        // The last deadline before the stop. Earlier ones are read from the pipe first.
-        let belief = holder.belief();
-        let granted = waiter.take(&request).await;
-        let freed = boot_clock();
+        // This is the last deadline before the pause, because all earlier ones are read from the
+        // pipe first.
+        let reported = holder.belief();
+        let granted = waiter.acquire_until_granted(&request).await;
+        let freed_at = boot_clock();
+
         assert!(
-            freed > belief.deadline,
-            "{mode:?}: it was freed before the deadline"
+            freed_at > reported.deadline,
+            "{mode:?}: the key was freed before the deadline"
         );
-        let late = freed.saturating_since(belief.deadline);
+        let delay = freed_at.saturating_since(reported.deadline);
         assert!(
-            late < Duration::from_secs(2),
-            "{mode:?}: it was freed {late:?} after it"
+            delay < Duration::from_secs(2),
+            "{mode:?}: the key was freed {delay:?} after the deadline"
         );
-        assert!(granted.token.get() > belief.token);
+        assert!(granted.token.get() > reported.token);
+
         holder.resume();
         let (reason, _) = holder.lost();
         assert_eq!(reason, "expired", "{mode:?}");
-        assert_eq!(holder.belief(), belief, "{mode:?}: it believed again");
-        assert_eq!(waiter.renew(&request, granted).await, EXTENDED);
+        assert_eq!(
+            holder.belief(),
+            reported,
+            "{mode:?}: the holder renewed its lost lease"
+        );
+        assert_eq!(
+            waiter.renew_until_response(&request, granted.token).await,
+            EXTENDED
+        );
     }
 }
 
-/// Law 11: the waiter that gets an expired key of a stopped sidecar does not take its other keys, whose leases are
-/// still valid.
+/// A waiter that takes over an expired key of a frozen sidecar does not affect that sidecar's other
+/// keys, whose leases are still valid (invariant: Locks outlive connections).
 #[tokio::test]
-async fn a_taker_leaves_the_other_keys_of_a_stopped_sidecar() {
+async fn a_takeover_leaves_the_other_keys_of_a_frozen_sidecar() {
     for mode in MODES {
         let server = PostgresServer::start(PostgresOptions::default());
-        let stopped = Stopped::holding(
-            at(&server.url(), PostgresMode::Advisory),
+        let frozen = FrozenSidecar::holding(
+            config_at(&server.url(), PostgresMode::Advisory),
             &[
                 ("due", Duration::from_secs(1)),
                 ("held", Duration::from_secs(60)),
             ],
         );
-        let taker = Sidecar::at(&server, mode);
-        taker.take(&waiting("due")).await;
-        let taken = Instant::now();
-        while taken.elapsed() < Duration::from_secs(1) {
-            assert!(taker.is_busy(&attempt("held")).await, "{mode:?}");
+
+        let successor = spawn_backend_at(&server, mode);
+        successor
+            .acquire_until_granted(&acquire_request("due").queued())
+            .await;
+        let acquired_at = Instant::now();
+        while acquired_at.elapsed() < Duration::from_secs(1) {
+            assert!(
+                successor.is_busy(&acquire_request("held")).await,
+                "{mode:?}"
+            );
             sleep(Duration::from_millis(20)).await;
         }
-        let renewed = stopped.renews();
+
+        let renewed = frozen.resume_and_renew();
         assert_eq!(renewed, [RenewResponse::NotOwner, EXTENDED], "{mode:?}");
     }
 }
 
-/// A stopped session keeps the advisory lock of a key that it has lost. The lock blocks no caller in either mode,
-/// however often the key changes hands, and is released when the sidecar resumes.
+/// The session of a frozen sidecar keeps the advisory lock of a key that it has lost. That lock
+/// blocks no caller in either mode, however often the key changes hands, and is released when the
+/// sidecar resumes.
 #[tokio::test]
 async fn a_stale_advisory_lock_blocks_no_acquire() {
     let server = PostgresServer::start(PostgresOptions::default());
-    let stopped = Stopped::holding(
-        at(&server.url(), PostgresMode::Advisory),
+    let frozen = FrozenSidecar::holding(
+        config_at(&server.url(), PostgresMode::Advisory),
         &[("k", Duration::from_secs(1))],
     );
-    let takers = [PostgresMode::Row, PostgresMode::Advisory, PostgresMode::Row];
-    let takers = takers.map(|mode| Sidecar::at(&server, mode));
-    let first = waiting("k");
-    let granted = takers[0].take(&first).await;
-    let_go(&takers[0].backend, &first, granted).await;
+    let successors = [PostgresMode::Row, PostgresMode::Advisory, PostgresMode::Row];
+    let successors = successors.map(|mode| spawn_backend_at(&server, mode));
+
+    let first = acquire_request("k").queued();
+    let granted = successors[0].acquire_until_granted(&first).await;
+    successors[0].expect_released(&first, granted.token).await;
+
     for _ in 0..2 {
-        for taker in &takers {
-            let request = attempt("k");
-            let granted = take(&taker.backend, &request).await;
-            for other in &takers {
-                assert!(other.is_busy(&attempt("k")).await);
+        for successor in &successors {
+            let request = acquire_request("k");
+            let granted = successor.expect_granted(&request).await;
+            for other in &successors {
+                assert!(other.is_busy(&acquire_request("k")).await);
             }
-            assert_eq!(taker.renew(&request, granted).await, EXTENDED);
-            let_go(&taker.backend, &request, granted).await;
+            assert_eq!(
+                successor
+                    .renew_until_response(&request, granted.token)
+                    .await,
+                EXTENDED
+            );
+            successor.expect_released(&request, granted.token).await;
         }
     }
-    assert_eq!(locks(&server), 1, "nobody ended the stopped session");
-    assert_eq!(stopped.renews(), [RenewResponse::NotOwner]);
+
+    assert_eq!(
+        count_advisory_locks(&server),
+        1,
+        "the frozen session should still have its advisory lock"
+    );
+    assert_eq!(frozen.resume_and_renew(), [RenewResponse::NotOwner]);
 }
 
-/// If a running sidecar misses the renewal of one key, its session and the other keys of that session remain. The
+/// If a running sidecar misses the renewal of one key, it keeps its session and its other keys. The
 /// advisory lock of the expired hold is released.
 #[tokio::test]
-async fn a_lapsed_hold_does_not_cost_the_session() {
+async fn an_expired_hold_does_not_end_the_session() {
     let server = PostgresServer::start(PostgresOptions::default());
-    let [a, b] = [(); 2].map(|()| Sidecar::at(&server, PostgresMode::Advisory));
-    let (kept, lapsed) = (
-        attempt("kept"),
-        AcquireRequest {
-            ttl: ttl(Duration::from_millis(500)),
-            ..attempt("lapsed")
-        },
-    );
-    let held = a.take(&kept).await;
-    a.take(&lapsed).await;
-    let taken = Instant::now();
-    b.take(&waiting("lapsed")).await;
+    let [a, b] = [(); 2].map(|()| spawn_backend_at(&server, PostgresMode::Advisory));
+    let kept = acquire_request("kept");
+    let expiring = acquire_request("lapsed").with_ttl(Duration::from_millis(500));
+
+    let granted = a.acquire_until_granted(&kept).await;
+    a.acquire_until_granted(&expiring).await;
+
+    let acquired_at = Instant::now();
+    b.acquire_until_granted(&acquire_request("lapsed").queued())
+        .await;
     assert!(
-        taken.elapsed() < Duration::from_secs(2),
+        acquired_at.elapsed() < Duration::from_secs(2),
         "{:?}",
-        taken.elapsed()
+        acquired_at.elapsed()
     );
-    assert!(!a.has_lost_a_session());
-    assert_eq!(a.renew(&kept, held).await, EXTENDED);
-    assert!(b.is_busy(&attempt("kept")).await);
-    until("the lapsed lock is not given back", || locks(&server) <= 2).await;
+
+    let is_session_lost = |event: &BackendEvent| matches!(event, BackendEvent::SessionLost { .. });
+    assert!(!a.events().iter().any(is_session_lost));
+    assert_eq!(a.renew_until_response(&kept, granted.token).await, EXTENDED);
+    assert!(b.is_busy(&acquire_request("kept")).await);
+    wait_for("the advisory lock of the expired hold to be released")
+        .until(async || count_advisory_locks(&server) <= 2)
+        .await;
 }
 
-/// P2: all packets between sidecar and server are dropped. The holder loses the key at its deadline. After that, and
-/// not much later, the server ends the session.
+/// All packets between the sidecar and the server are dropped. The holder loses the key at its
+/// deadline, and the server closes the session soon afterwards.
 #[test]
 fn a_silent_partition_frees_keys_after_the_deadline() {
     for seconds in [1, 2, 5] {
-        partition(Duration::from_secs(seconds));
+        assert_partition_frees_key(Duration::from_secs(seconds));
     }
 }
 
-fn partition(ttl: Duration) {
+fn assert_partition_frees_key(ttl: Duration) {
     let wire = Wire::lay();
     let server = PostgresServer::start(PostgresOptions {
         address: wire.near(),
         ..PostgresOptions::default()
     });
-    let holder = far_holder(&wire, &server, "k", ttl);
+    let holder = start_holder_behind(&wire, &server, "k", ttl);
     while holder.renewals() == 0 {
-        std::thread::sleep(Duration::from_millis(5));
+        thread::sleep(Duration::from_millis(5));
     }
-    assert_eq!(locks(&server), 1);
+    assert_eq!(count_advisory_locks(&server), 1);
+
     wire.cut();
-    // There is no other caller, so only the server's keepalive can end the session.
-    while locks(&server) == 1 {
-        std::thread::sleep(Duration::from_millis(20));
-        let late = boot_clock().saturating_since(holder.belief().deadline);
+    // There is no other caller, so only the server's keepalive can close the session.
+    while count_advisory_locks(&server) == 1 {
+        thread::sleep(Duration::from_millis(20));
+        let delay = boot_clock().saturating_since(holder.belief().deadline);
         assert!(
-            late < Duration::from_secs(4),
-            "ttl {ttl:?}: the server still keeps it"
+            delay < Duration::from_secs(4),
+            "ttl {ttl:?}: the server still keeps the session"
         );
     }
-    let freed = boot_clock();
+
+    let freed_at = boot_clock();
     let deadline = holder.belief().deadline;
-    assert!(freed > deadline, "ttl {ttl:?}: freed before the deadline");
-    let (reason, lost) = holder.lost();
-    let late = lost.saturating_since(deadline);
     assert!(
-        late < Duration::from_millis(500),
-        "ttl {ttl:?}: it learned {late:?} late"
+        freed_at > deadline,
+        "ttl {ttl:?}: freed before the deadline"
+    );
+
+    let (reason, lost_at) = holder.lost();
+    let delay = lost_at.saturating_since(deadline);
+    assert!(
+        delay < Duration::from_millis(500),
+        "ttl {ttl:?}: the holder noticed the loss {delay:?} late"
     );
     assert_eq!(reason, "expired", "ttl {ttl:?}");
     eprintln!(
         "ttl {ttl:?}: free {:?} after the deadline",
-        freed.saturating_since(deadline)
+        freed_at.saturating_since(deadline)
     );
 }
 
-/// P3: the server ends the holder's session. The sidecar is notified at once, and its next session renews the hold. No
-/// other caller gets the key in between.
+/// The server terminates the holder's session. The sidecar is notified immediately and renews the
+/// hold in its next session. No other caller gets the key in between.
 #[tokio::test]
-async fn a_terminated_session_costs_no_hold() {
+async fn a_hold_survives_a_terminated_session() {
     let server = PostgresServer::start(PostgresOptions::default());
-    let [a, b] = [(); 2].map(|()| Sidecar::at(&server, PostgresMode::Advisory));
-    let request = attempt("k");
-    let granted = a.take(&request).await;
+    let [a, b] = [(); 2].map(|()| spawn_backend_at(&server, PostgresMode::Advisory));
+
+    let request = acquire_request("k");
+    let granted = a.acquire_until_granted(&request).await;
     assert_ne!(granted.session, 0);
-    assert!(b.is_busy(&attempt("k")).await);
-    until_locks(&server, 1).await;
+    assert!(b.is_busy(&acquire_request("k")).await);
+
+    wait_for_advisory_locks(&server, 1).await;
     server.sql("SELECT pg_terminate_backend(pid) FROM pg_locks WHERE locktype = 'advisory'");
-    let ended = Instant::now();
-    let lost = BackendEvent::SessionLost {
+    let terminated_at = Instant::now();
+    let session_lost = BackendEvent::SessionLost {
         session: granted.session,
     };
-    let told = async {
-        a.wait_for(|event| *event == lost).await;
-        let took = ended.elapsed();
+
+    let notice_and_renew = async {
+        a.expect_event(|event| *event == session_lost).await;
+        let took = terminated_at.elapsed();
         assert!(took < Duration::from_secs(1), "{took:?}");
-        a.renew(&request, granted).await
+        a.renew_until_response(&request, granted.token).await
     };
-    let wanted = async {
+    let contend = async {
         for _ in 0..50 {
-            assert!(b.is_busy(&attempt("k")).await, "{:?}", ended.elapsed());
+            assert!(
+                b.is_busy(&acquire_request("k")).await,
+                "{:?}",
+                terminated_at.elapsed()
+            );
             sleep(Duration::from_millis(5)).await;
         }
     };
-    let (renewed, ()) = tokio::join!(told, wanted);
+    let (renewed, ()) = tokio::join!(notice_and_renew, contend);
     assert_eq!(renewed, EXTENDED);
-    // The next session takes the lock.
-    until_locks(&server, 1).await;
-    let_go(&a.backend, &request, granted).await;
-    let next = b.take(&attempt("k")).await;
+
+    // The new session takes the advisory lock again.
+    wait_for_advisory_locks(&server, 1).await;
+    a.expect_released(&request, granted.token).await;
+    let next = b.acquire_until_granted(&acquire_request("k")).await;
     assert!(next.token > granted.token);
 }
 
-/// The server ends the session of a sidecar that does not reconnect: the hold remains until it expires.
+/// If a sidecar's session closes and the sidecar does not reconnect, its hold remains until it
+/// expires.
 #[tokio::test]
 async fn a_terminated_session_frees_nothing_early() {
     for mode in MODES {
         let server = PostgresServer::start(PostgresOptions::default());
-        let (a, b) = (Sidecar::at(&server, mode), Sidecar::at(&server, mode));
-        let request = AcquireRequest {
-            ttl: ttl(Duration::from_secs(2)),
-            ..attempt("k")
-        };
-        let asked = Instant::now();
-        let granted = a.take(&request).await;
+        let a = spawn_backend_at(&server, mode);
+        let b = spawn_backend_at(&server, mode);
+        let request = acquire_request("k").with_ttl(Duration::from_secs(2));
+
+        let requested_at = Instant::now();
+        let granted = a.acquire_until_granted(&request).await;
         drop(a);
-        let next = b.take(&waiting("k")).await;
-        let took = asked.elapsed();
+        let next = b
+            .acquire_until_granted(&acquire_request("k").queued())
+            .await;
+
+        let took = requested_at.elapsed();
         assert!(took >= Duration::from_secs(2), "{mode:?}: after {took:?}");
         assert!(took < Duration::from_secs(5), "{mode:?}: after {took:?}");
         assert!(next.token > granted.token);

@@ -1,45 +1,56 @@
-//! The setup of Postgres: poolers, roles, the schema. Unsafe or wrong settings are reported, and not worked around.
+//! Tests of how Postgres is set up: poolers, roles and the schema. Unsafe or wrong settings are
+//! reported, not worked around.
 
 use std::{cell::Cell, sync::Mutex, time::Duration};
 
-use futures::{StreamExt as _, stream::FuturesUnordered};
-use pawl_backends::postgres::{Postgres, PostgresMode, SchemaName, grants_sql, schema_sql};
-use pawl_e2e::server::{
-    pgbouncer::PgBouncer,
-    postgres::{PostgresOptions, PostgresServer},
+use futures::{StreamExt as _, future::join_all, stream::FuturesUnordered};
+use pawl_backends::postgres::{PostgresMode, SchemaName, grants_sql, schema_sql};
+use pawl_e2e::{
+    harness::{AcquireRequestExt as _, acquire_request, key, release_request, wait_for},
+    server::{
+        pgbouncer::PgBouncer,
+        postgres::{PostgresOptions, PostgresServer},
+    },
 };
-use pawl_lock::{
-    Backend, Key,
-    backend::{AcquireResponse, CallOutcome, ErrorCategory},
-};
+use pawl_lock::backend::{AcquireResponse, CallOutcome, ErrorCategory};
 use tokio::time::{Instant, sleep};
 
-use crate::backends::postgres::helpers::*;
+use super::fixture::{
+    MODES, as_user, assert_locking_works, config_at, expect_acquire_error, open_backend,
+    spawn_backend_at,
+};
 
-/// P5: the first check finds a pooler in mode Advisory, for any size of its pool. Mode Row works through the pooler.
+/// In Advisory mode, the first check detects a pooler of any pool size and refuses it. Row mode
+/// works through a pooler.
 #[tokio::test]
-async fn a_pooler_is_found_and_only_rows_go_through_it() {
+async fn a_pooler_is_detected_and_only_row_mode_works_through_it() {
     let server = PostgresServer::start(PostgresOptions::default());
     for (pool_mode, size) in [("transaction", 1), ("transaction", 5), ("session", 5)] {
         let pooler = PgBouncer::start(&server, pool_mode, size);
-        let backend = Postgres::new(at(&pooler.url(), PostgresMode::Advisory));
-        let findings = backend.check().await.expect("the finding is the answer");
+        let sidecar = open_backend(config_at(&pooler.url(), PostgresMode::Advisory));
+        let findings = sidecar
+            .backend
+            .check()
+            .await
+            .expect("the check should return a finding, not an error");
         let found = findings
             .iter()
             .any(|finding| finding.reason == "PoolerDetected" && finding.is_fatal);
         assert!(found, "{pool_mode} {size}: {findings:?}");
-        let error = backend
-            .acquire(&attempt("k"))
-            .await
-            .expect_err("it is unsafe");
+
+        let error = sidecar.expect_error(&acquire_request("k")).await;
         assert_eq!(
             (error.category(), error.outcome()),
             (ErrorCategory::Unsafe, CallOutcome::NotApplied)
         );
-        drop(backend);
+        drop(sidecar);
 
-        let backend = Postgres::new(at(&pooler.url(), PostgresMode::Row));
-        let findings = backend.check().await.expect("it is reached");
+        let sidecar = open_backend(config_at(&pooler.url(), PostgresMode::Row));
+        let findings = sidecar
+            .backend
+            .check()
+            .await
+            .expect("the call should succeed");
         let found = findings
             .iter()
             .find(|finding| finding.reason == "PoolerDetected");
@@ -48,45 +59,55 @@ async fn a_pooler_is_found_and_only_rows_go_through_it() {
             "{findings:?}"
         );
         if pool_mode == "transaction" {
-            works(at(&pooler.url(), PostgresMode::Row)).await;
+            assert_locking_works(config_at(&pooler.url(), PostgresMode::Row)).await;
         }
     }
+
     // No advisory lock is left in sessions that the pooler shares between clients.
     let leaked = server.sql("SELECT * FROM pg_locks WHERE locktype = 'advisory'");
     assert!(leaked.is_empty(), "{leaked:?}");
 }
 
-/// A role may default to repeatable read, which a sidecar cannot change behind a pooler. Calls are then retried more
-/// often, but exclusion holds.
+/// A role may default to repeatable read, which a sidecar cannot change behind a pooler. Calls then
+/// have to be retried more often, but mutual exclusion still holds.
 #[tokio::test]
-async fn another_isolation_level_costs_retries_only() {
+async fn another_isolation_level_only_causes_retries() {
     let server = PostgresServer::start(PostgresOptions::default());
-    works(at(&server.url(), PostgresMode::Row)).await;
+    assert_locking_works(config_at(&server.url(), PostgresMode::Row)).await;
     server.sql("ALTER ROLE postgres SET default_transaction_isolation = 'repeatable read'");
     let pooler = PgBouncer::start(&server, "transaction", 4);
-    let backends = [(); 4].map(|()| Postgres::new(at(&pooler.url(), PostgresMode::Row)));
-    let inside = Mutex::new(0);
-    let (granted, refused) = (Cell::new(0), Cell::new(0));
-    let count = |count: &Cell<u32>| count.set(count.get() + 1);
+    let sidecars = [(); 4].map(|()| open_backend(config_at(&pooler.url(), PostgresMode::Row)));
+
+    let holders = Mutex::new(0);
+    let grants = Cell::new(0);
+    let conflicts = Cell::new(0);
+    let increment = |counter: &Cell<u32>| counter.set(counter.get() + 1);
     let start = Instant::now();
-    let fights = backends.iter().map(|backend| async {
-        // Runs until there were enough grants and at least one conflict.
-        while (granted.get() < 50 || refused.get() == 0) && start.elapsed() < 3 * PATIENCE {
-            let request = attempt("fight");
-            match backend.acquire(&request).await {
+
+    let workers = sidecars.iter().map(|sidecar| async {
+        // Run until there have been enough grants and at least one conflict.
+        while (grants.get() < 50 || conflicts.get() == 0)
+            && start.elapsed() < Duration::from_secs(30)
+        {
+            let request = acquire_request("fight");
+            match sidecar.backend.acquire(&request).await {
                 Ok(AcquireResponse::Granted(grant)) => {
-                    count(&granted);
-                    let others = {
-                        let mut inside = inside.lock().unwrap();
-                        *inside += 1;
-                        *inside
+                    increment(&grants);
+                    let concurrent = {
+                        let mut holders = holders.lock().unwrap();
+                        *holders += 1;
+                        *holders
                     };
-                    assert_eq!(others, 1, "two at once");
+                    assert_eq!(concurrent, 1, "the key has two holders");
                     sleep(Duration::from_millis(1)).await;
-                    *inside.lock().unwrap() -= 1;
-                    while let Err(error) = backend.release(&release(&request, grant)).await {
+                    *holders.lock().unwrap() -= 1;
+                    while let Err(error) = sidecar
+                        .backend
+                        .release(&release_request(&request, grant.token))
+                        .await
+                    {
                         assert_eq!(error.category(), ErrorCategory::Unavailable, "{error}");
-                        count(&refused);
+                        increment(&conflicts);
                     }
                 }
                 Ok(AcquireResponse::Busy(_)) => sleep(Duration::from_millis(1)).await,
@@ -96,137 +117,154 @@ async fn another_isolation_level_costs_retries_only() {
                         (ErrorCategory::Unavailable, CallOutcome::NotApplied),
                         "{error}"
                     );
-                    count(&refused);
+                    increment(&conflicts);
                 }
             }
         }
     });
-    futures::future::join_all(fights).await;
-    let (granted, refused) = (granted.get(), refused.get());
-    assert!(granted >= 50, "only {granted} grants, {refused} refused");
-    assert!(refused > 0, "no two calls met: nothing was tried");
+    join_all(workers).await;
+
+    let grants = grants.get();
+    let conflicts = conflicts.get();
+    assert!(
+        grants >= 50,
+        "only {grants} grants, with {conflicts} conflicts"
+    );
+    assert!(
+        conflicts > 0,
+        "no calls conflicted, so the test proves nothing"
+    );
 }
 
-/// Sidecars that start together on a fresh database create the schema once. Each uses one connection, or two in mode
-/// Row.
+/// Sidecars that start together on a fresh database create the schema only once. Each uses one
+/// connection, or two in Row mode.
 #[tokio::test]
-async fn sidecars_that_start_together_make_one_schema() {
+async fn sidecars_that_start_together_create_one_schema() {
     let server = PostgresServer::start(PostgresOptions::default());
-    let backends: Vec<_> = (0..6).map(|n| Sidecar::at(&server, MODES[n % 2])).collect();
-    for Sidecar { backend, .. } in &backends {
-        let request = attempt("k");
-        let granted = take(backend, &request).await;
-        let_go(backend, &request, granted).await;
+    let sidecars: Vec<_> = (0..6)
+        .map(|n| spawn_backend_at(&server, MODES[n % 2]))
+        .collect();
+
+    for sidecar in &sidecars {
+        let request = acquire_request("k");
+        let granted = sidecar.expect_granted(&request).await;
+        sidecar.expect_released(&request, granted.token).await;
     }
+
     assert_eq!(server.sql("SELECT version FROM pawl.schema_version"), ["1"]);
     // One transaction created all functions, so none was replaced while other sidecars used it.
     let replaced = "SELECT p.proname FROM pg_proc p, pawl.schema_version v \
                     WHERE p.pronamespace = 'pawl'::regnamespace AND p.xmin::text <> v.xmin::text";
     assert!(server.sql(replaced).is_empty());
+
     let sessions =
         "SELECT count(*) FROM pg_stat_activity WHERE application_name LIKE 'pawl/test-%'";
-    until("each has its connections", || {
-        server.sql(sessions) == [(3 + 3 * 2).to_string()]
-    })
-    .await;
-    drop(backends);
-    let start = Instant::now();
-    while server.sql(sessions) != ["0"] {
-        assert!(
-            start.elapsed() < PATIENCE,
-            "connections outlive their backends"
-        );
-        sleep(Duration::from_millis(10)).await;
-    }
+    wait_for("each backend to open its connections")
+        .until(async || server.sql(sessions) == [(3 + 3 * 2).to_string()])
+        .await;
+
+    drop(sidecars);
+    wait_for("the connections to close with their backends")
+        .until(async || server.sql(sessions) == ["0"])
+        .await;
 }
 
-/// S16: neither a sidecar nor its SQL touches a schema of another version.
+/// Neither a sidecar nor the schema script modifies a schema of another version.
 #[tokio::test]
-async fn a_schema_of_another_version_is_refused_and_stays() {
+async fn a_schema_of_another_version_is_refused_and_left_unchanged() {
     let server = PostgresServer::start(PostgresOptions::default());
-    let held = attempt("k");
-    take(&Postgres::new(at(&server.url(), PostgresMode::Row)), &held).await;
+    let held = acquire_request("k");
+    open_backend(config_at(&server.url(), PostgresMode::Row))
+        .expect_granted(&held)
+        .await;
     server.sql("UPDATE pawl.schema_version SET version = 2");
-    let everything = "SELECT p.oid, p.xmin::text FROM pg_proc p WHERE p.pronamespace = 'pawl'::regnamespace \
+
+    let snapshot = "SELECT p.oid, p.xmin::text FROM pg_proc p WHERE p.pronamespace = 'pawl'::regnamespace \
                       UNION ALL SELECT c.oid, c.xmin::text FROM pg_class c WHERE c.relnamespace = 'pawl'::regnamespace \
                       UNION ALL SELECT 0, l.xmin::text FROM pawl.locks l ORDER BY 1, 2";
-    let before = server.sql(everything);
+    let before = server.sql(snapshot);
+
     for mode in MODES {
-        let refused = Postgres::new(at(&server.url(), mode)).acquire(&held).await;
-        let error = refused.expect_err("another version is used");
+        let error = open_backend(config_at(&server.url(), mode))
+            .expect_error(&held)
+            .await;
         assert_eq!(error.reason(), Some("VersionUnsupported"), "{error}");
-        let told = error.to_string();
+        let message = error.to_string();
         assert!(
-            told.contains("has version 2") && told.contains("backend.postgres.schema"),
-            "{told}"
+            message.contains("has version 2") && message.contains("backend.postgres.schema"),
+            "{message}"
         );
     }
+
     let error = server
         .try_sql(&schema_sql(&SchemaName::default()))
-        .expect_err("the SQL of this version ran");
+        .expect_err("the schema script should refuse another version");
     assert!(error.contains("another version"), "{error}");
-    assert_eq!(server.sql(everything), before);
+    assert_eq!(server.sql(snapshot), before);
 }
 
-/// A role without the right to create the schema gets an error that says so. Once an administrator has created it, the
-/// documented minimum of rights is enough.
+/// A role that may not create the schema gets an error that says so. Once an administrator has
+/// created the schema, the documented minimal privileges are enough.
 #[tokio::test]
-async fn a_role_without_rights_works_on_a_schema_made_for_it() {
+async fn an_unprivileged_role_works_once_the_schema_is_created_for_it() {
     let server = PostgresServer::start(PostgresOptions::default());
     server.sql("CREATE ROLE app LOGIN NOINHERIT");
     server.sql("REVOKE ALL ON SCHEMA public FROM PUBLIC");
     let schema = SchemaName::try_new("team_locks").unwrap();
     let as_app = |mode| {
-        let mut config = as_user(at(&server.url(), mode), "app", "");
+        let mut config = as_user(config_at(&server.url(), mode), "app", "");
         config.schema = schema.clone();
         config
     };
-    let error = fails(as_app(PostgresMode::Row), ErrorCategory::Config).await;
+
+    let error = expect_acquire_error(as_app(PostgresMode::Row), ErrorCategory::Config).await;
     assert!(error.to_string().contains("\"team_locks\""), "{error}");
     assert!(
         error.to_string().contains("docs/backends/postgres.md"),
         "{error}"
     );
+
     let sql = schema_sql(&schema);
     for _ in 0..2 {
         server.sql(&sql);
     }
-    let error = fails(as_app(PostgresMode::Row), ErrorCategory::Config).await;
+    let error = expect_acquire_error(as_app(PostgresMode::Row), ErrorCategory::Config).await;
     assert!(error.to_string().contains("GRANT"), "{error}");
-    // One statement at a time, as an administrator would run them.
+
+    // Run the statements one at a time, as an administrator would.
     for statement in grants_sql(&schema, "app").lines() {
         server.sql(statement);
     }
     for mode in MODES {
-        works(as_app(mode)).await;
+        assert_locking_works(as_app(mode)).await;
     }
-    let backend = Postgres::new(as_app(PostgresMode::Advisory));
-    take(&backend, &attempt("k")).await;
-    assert!(backend.inspect(&Key::try_new("k").unwrap()).await.is_ok());
+
+    let sidecar = open_backend(as_app(PostgresMode::Advisory));
+    sidecar.expect_granted(&acquire_request("k")).await;
+    assert!(sidecar.backend.inspect(&key("k")).await.is_ok());
     let purged = server.sql("SET ROLE app; SELECT team_locks.purge(10)");
     assert_eq!(purged.last().map(String::as_str), Some("0"));
 }
 
-/// Two keys have the same 64-bit hash: the second is refused with the reason, and never shares the row of
-/// the first.
+/// If two keys have the same 64-bit hash, the second one is refused with an explanation. It never
+/// shares the row of the first.
 #[tokio::test]
 async fn a_hash_collision_is_an_error() {
     let server = PostgresServer::start(PostgresOptions::default());
     for mode in MODES {
-        let backend = Postgres::new(at(&server.url(), mode));
-        take(&backend, &attempt("first")).await;
-        // Gives the first key the id that "second" will have.
+        let sidecar = open_backend(config_at(&server.url(), mode));
+        sidecar.expect_granted(&acquire_request("first")).await;
+
+        // Give the first key the id that "second" will have.
         server.sql("UPDATE pawl.locks SET id = pawl.hash_key('=test', 'second')");
-        let error = backend
-            .acquire(&attempt("second"))
-            .await
-            .expect_err("it is taken");
+        let error = sidecar.expect_error(&acquire_request("second")).await;
         assert_eq!(
             (error.category(), error.outcome()),
             (ErrorCategory::Unsafe, CallOutcome::NotApplied)
         );
         assert!(error.to_string().contains("another name"), "{error}");
-        take(&backend, &attempt("third")).await;
+
+        sidecar.expect_granted(&acquire_request("third")).await;
         server.sql("DELETE FROM pawl.locks");
     }
 }
@@ -235,34 +273,37 @@ async fn a_hash_collision_is_an_error() {
 #[tokio::test]
 async fn an_unsafe_server_is_reported() {
     let server = PostgresServer::start(PostgresOptions::default());
-    let backend = Postgres::new(at(&server.url(), PostgresMode::Advisory));
-    let findings = backend.check().await.expect("it is reached");
+    let sidecar = open_backend(config_at(&server.url(), PostgresMode::Advisory));
+    let findings = sidecar
+        .backend
+        .check()
+        .await
+        .expect("the call should succeed");
     let reasons: Vec<&str> = findings.iter().map(|finding| finding.reason).collect();
     // The test servers run without fsync.
     assert_eq!(reasons, ["DurabilityOff"]);
     assert!(!findings[0].is_fatal);
-    take(&backend, &attempt("k")).await;
+
+    sidecar.expect_granted(&acquire_request("k")).await;
 }
 
-/// The purge deletes expired rows in bounded steps, and no row of a holder or a waiter. Tokens still increase.
+/// The purge deletes expired rows in bounded steps, but never the row of a holder or a waiter.
+/// Tokens keep increasing afterwards.
 #[tokio::test]
-async fn cleanup_deletes_only_expired_rows() {
+async fn the_purge_deletes_only_expired_rows() {
     let server = PostgresServer::start(PostgresOptions::default());
-    let backend = Postgres::new(at(&server.url(), PostgresMode::Advisory));
-    let (held, gone) = (attempt("held"), attempt("gone"));
-    let granted = take(&backend, &held).await;
-    backend.renew(&renewal(&held, granted)).await.unwrap();
-    let before = take(&backend, &gone).await;
-    let_go(&backend, &gone, before).await;
-    backend
-        .acquire(&waiting("held"))
-        .await
-        .expect("it is answered");
-    backend
-        .abandon(&abandonment(&attempt("abandoned")))
-        .await
-        .expect("it is answered");
-    let count = |table: &str| -> u32 {
+    let sidecar = open_backend(config_at(&server.url(), PostgresMode::Advisory));
+
+    let held = acquire_request("held");
+    let released = acquire_request("gone");
+    let granted = sidecar.expect_granted(&held).await;
+    sidecar.renew(&held, granted.token).await;
+    let before = sidecar.expect_granted(&released).await;
+    sidecar.expect_released(&released, before.token).await;
+    sidecar.acquire(&acquire_request("held").queued()).await;
+    sidecar.abandon(&acquire_request("abandoned")).await;
+
+    let count_rows = |table: &str| -> u32 {
         server.sql(&format!("SELECT count(*) FROM pawl.{table}"))[0]
             .parse()
             .unwrap()
@@ -275,10 +316,14 @@ async fn cleanup_deletes_only_expired_rows() {
         "fences",
         "runs",
     ];
-    let fresh = tables.map(count);
+    let initial_counts = tables.map(count_rows);
     assert_eq!(server.sql("SELECT pawl.purge(100)"), ["0"]);
-    assert_eq!(tables.map(count), fresh, "all of it is in use");
-    assert_eq!(fresh, [3, 1, 1, 1, 0, 0]);
+    assert_eq!(
+        tables.map(count_rows),
+        initial_counts,
+        "all rows are still in use"
+    );
+    assert_eq!(initial_counts, [3, 1, 1, 1, 0, 0]);
 
     for sql in [
         "UPDATE pawl.locks SET used_on = used_on - 2",
@@ -287,23 +332,26 @@ async fn cleanup_deletes_only_expired_rows() {
         "INSERT INTO pawl.locks (id, scope, key, used_on) SELECT n, 'old', n, '2020-01-01' FROM generate_series(1, 25) n",
         "INSERT INTO pawl.fences (scope, key, highest, used_on) SELECT 'old', n, 1, '2020-01-01' FROM generate_series(1, 25) n",
         "INSERT INTO pawl.runs SELECT 'old', n, 1, '2020-01-01', now() + (n - 24) * interval '1 hour' FROM generate_series(1, 25) n",
-        // The tokens of this key are higher than the clock, which would give it a lower one after the deletion.
+        // This key's token is ahead of the clock, so deleting its row would make the next token
+        // smaller.
         "INSERT INTO pawl.locks (id, scope, key, used_on, token) VALUES (-1, 'old', 'ahead', '2020-01-01', 1e13::int8)",
     ] {
         server.sql(sql);
     }
+
     assert_eq!(
         server.sql("SELECT pawl.purge(10)"),
         ["10"],
-        "a bounded step"
+        "one step deletes no more than its limit"
     );
     while server.sql("SELECT pawl.purge(10)") != ["0"] {}
     assert_eq!(
-        tables.map(count),
+        tables.map(count_rows),
         [2, 1, 0, 1, 0, 1],
-        "what is held, waited for or ahead of the clock stays"
+        "rows that are held, waited for or ahead of the clock should remain"
     );
-    let after = take(&backend, &attempt("gone")).await;
+
+    let after = sidecar.expect_granted(&acquire_request("gone")).await;
     assert!(
         after.token > before.token,
         "{} after {}",
@@ -312,36 +360,47 @@ async fn cleanup_deletes_only_expired_rows() {
     );
 }
 
-/// If a client with several calls in flight disconnects, PgBouncer 1.18 passes the server connection on with unread
-/// answers. Sidecars therefore have one call in flight for each connection, and other clients of the pooler read their
-/// own answers.
+/// If a client disconnects with several calls in flight, PgBouncer 1.18 hands its server connection
+/// to the next client with unread responses. A sidecar therefore has only one call in flight per
+/// connection, so that the pooler's other clients always read their own responses.
 #[tokio::test]
-async fn a_sidecar_that_ends_leaves_no_answers_in_a_pooler() {
+async fn an_exiting_sidecar_leaves_no_unread_responses_in_a_pooler() {
     let server = PostgresServer::start(PostgresOptions::default());
     let pooler = PgBouncer::start(&server, "transaction", 2);
-    let bystander = Postgres::new(at(&pooler.url(), PostgresMode::Row));
-    bystander.check().await.expect("it is reached");
+    let bystander = open_backend(config_at(&pooler.url(), PostgresMode::Row));
+    bystander
+        .backend
+        .check()
+        .await
+        .expect("the call should succeed");
+
     for round in 0..40 {
-        let ending = Postgres::new(at(&pooler.url(), PostgresMode::Row));
-        ending.check().await.expect("it is reached");
+        let exiting = open_backend(config_at(&pooler.url(), PostgresMode::Row));
+        exiting
+            .backend
+            .check()
+            .await
+            .expect("the call should succeed");
+
         let requests: Vec<_> = (0..32)
-            .map(|number| attempt(&format!("burst-{number}")))
+            .map(|number| acquire_request(&format!("burst-{number}")))
             .collect();
         let mut calls: FuturesUnordered<_> = requests
             .iter()
-            .map(|request| ending.acquire(request))
+            .map(|request| exiting.backend.acquire(request))
             .collect();
         for _ in 0..=round % 8 {
             calls.next().await;
         }
         drop(calls);
-        drop(ending);
+        drop(exiting);
+
         for number in 0..8 {
-            let request = attempt(&format!("{round}-{number}"));
-            let answer = bystander.acquire(&request).await;
+            let request = acquire_request(&format!("{round}-{number}"));
+            let response = bystander.backend.acquire(&request).await;
             assert!(
-                matches!(answer, Ok(AcquireResponse::Granted(_))),
-                "{round}: {answer:?}"
+                matches!(response, Ok(AcquireResponse::Granted(_))),
+                "{round}: {response:?}"
             );
         }
     }

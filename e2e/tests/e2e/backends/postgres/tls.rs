@@ -1,49 +1,52 @@
-//! Credentials and TLS: what is wrong is told without a secret, and nothing falls back to plain text.
+//! Tests of credentials and TLS. Errors explain the problem without revealing a secret, and the
+//! backend never falls back to plain text.
 
 use std::{
     sync::{Arc, Mutex},
     time::Duration,
 };
 
-use pawl_backends::postgres::{
-    Credentials, Postgres, PostgresConfig, PostgresMode, SchemaName, grants_sql,
-};
-use pawl_e2e::server::{
-    certs::{Authority, Identity},
-    postgres::{PostgresOptions, PostgresServer},
+use pawl_backends::postgres::{Credentials, PostgresConfig, PostgresMode, SchemaName, grants_sql};
+use pawl_e2e::{
+    harness::{acquire_request, wait_for},
+    server::{
+        certs::{Authority, Identity},
+        postgres::{PostgresOptions, PostgresServer},
+    },
 };
 use pawl_kit::secrets::SecretDir;
-use pawl_lock::{
-    Backend,
-    backend::{AcquireResponse, ErrorCategory},
+use pawl_lock::backend::{AcquireResponse, ErrorCategory};
+use tokio::time::sleep;
+
+use super::fixture::{
+    MODES, as_user, assert_locking_works, config_at, expect_acquire_error, open_backend,
 };
-use tokio::time::{Instant, sleep};
 
-use crate::backends::postgres::helpers::*;
-
-/// A user, a password, a database that is not there: an error that only a change of configuration mends.
+/// A wrong password, an unknown user and a missing database are all configuration errors.
 #[tokio::test]
-async fn wrong_credentials_are_reported_without_their_text() {
+async fn wrong_credentials_are_reported_without_revealing_them() {
     let server = PostgresServer::start(PostgresOptions {
         hba: "host all postgres 127.0.0.1/32 trust\nhost all all all scram-sha-256".to_owned(),
         ..PostgresOptions::default()
     });
     server.sql("CREATE ROLE app LOGIN PASSWORD 'first'; GRANT CREATE ON DATABASE postgres TO app");
     let url = server.url();
+
     for (config, code) in [
         (
-            as_user(at(&url, PostgresMode::Row), "app", "hunter2"),
+            as_user(config_at(&url, PostgresMode::Row), "app", "hunter2"),
             "28P01",
         ),
         (
-            as_user(at(&url, PostgresMode::Row), "nobody", "hunter2"),
+            as_user(config_at(&url, PostgresMode::Row), "nobody", "hunter2"),
             "28P01",
         ),
-        (at(&format!("{url}2"), PostgresMode::Row), "3D000"),
+        (config_at(&format!("{url}2"), PostgresMode::Row), "3D000"),
     ] {
-        let error = fails(config, ErrorCategory::Config).await;
-        // The server's own words stand beside the code.
-        let said = if code == "3D000" {
+        let error = expect_acquire_error(config, ErrorCategory::Config).await;
+
+        // The message has both the code and the server's own text.
+        let server_text = if code == "3D000" {
             "does not exist"
         } else {
             "authentication failed"
@@ -53,16 +56,18 @@ async fn wrong_credentials_are_reported_without_their_text() {
             message.contains(&format!("(SQLSTATE {code}: ")),
             "{message}"
         );
-        assert!(message.contains(said), "{message}");
-        let shown = format!("{error} {error:?}");
-        assert!(!shown.contains("hunter2"), "{shown}");
+        assert!(message.contains(server_text), "{message}");
+        let displayed = format!("{error} {error:?}");
+        assert!(!displayed.contains("hunter2"), "{displayed}");
     }
-    let mut unnamed = at(&url, PostgresMode::Row);
-    unnamed.credentials = Arc::new(|| Ok(Credentials::default()));
-    fails(unnamed, ErrorCategory::Config).await;
+
+    let mut without_username = config_at(&url, PostgresMode::Row);
+    without_username.credentials = Arc::new(|| Ok(Credentials::default()));
+    expect_acquire_error(without_username, ErrorCategory::Config).await;
 }
 
-/// A password that changed is read at the next connect; who is connected stays so.
+/// A changed password is read when the next connection is opened. Existing connections keep
+/// working.
 #[tokio::test]
 async fn a_rotated_password_is_read_again() {
     let server = PostgresServer::start(PostgresOptions {
@@ -70,8 +75,9 @@ async fn a_rotated_password_is_read_again() {
         ..PostgresOptions::default()
     });
     server.sql("CREATE ROLE app LOGIN PASSWORD 'first'; GRANT CREATE ON DATABASE postgres TO app");
+
     let password = Arc::new(Mutex::new("first"));
-    let mut config = at(&server.url(), PostgresMode::Advisory);
+    let mut config = config_at(&server.url(), PostgresMode::Advisory);
     let file = Arc::clone(&password);
     config.credentials = Arc::new(move || {
         Ok(Credentials {
@@ -79,20 +85,18 @@ async fn a_rotated_password_is_read_again() {
             password: Some((*file.lock().unwrap()).to_owned()),
         })
     });
-    let backend = Postgres::new(config);
-    take(&backend, &attempt("before")).await;
+    let sidecar = open_backend(config);
+
+    sidecar.expect_granted(&acquire_request("before")).await;
+
     server.sql("ALTER ROLE app PASSWORD 'second'");
-    take(&backend, &attempt("still")).await;
+    sidecar.expect_granted(&acquire_request("still")).await;
+
     *password.lock().unwrap() = "second";
     server.sql("SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE usename = 'app'");
-    let start = Instant::now();
-    while !matches!(
-        backend.acquire(&attempt("after")).await,
-        Ok(AcquireResponse::Granted(_))
-    ) {
-        assert!(start.elapsed() < PATIENCE, "the new password is not read");
-        sleep(Duration::from_millis(10)).await;
-    }
+    sidecar
+        .acquire_until_granted(&acquire_request("after"))
+        .await;
 }
 
 fn with_tls(mut config: PostgresConfig, client: Arc<rustls::ClientConfig>) -> PostgresConfig {
@@ -100,68 +104,73 @@ fn with_tls(mut config: PostgresConfig, client: Arc<rustls::ClientConfig>) -> Po
     config
 }
 
-fn tls_server(authority: &Authority, server: Identity, hba: &str) -> PostgresServer {
+fn start_tls_server(authority: &Authority, identity: Identity, hba: &str) -> PostgresServer {
     PostgresServer::start(PostgresOptions {
-        tls: Some((server, authority.certificate())),
+        tls: Some((identity, authority.certificate())),
         // The first line is for the test's own psql.
         hba: format!("host all postgres 127.0.0.1/32 trust\n{hba}"),
         ..PostgresOptions::default()
     })
 }
 
-fn authority() -> (Authority, Identity) {
+fn authority_and_server_identity() -> (Authority, Identity) {
     let authority = Authority::new("Test");
     let server = authority.issue(&["127.0.0.1"], false);
     (authority, server)
 }
 
-/// TLS verified in full, with a password bound to the channel, and with a client certificate alone.
+/// Fully verified TLS works both with a password and channel binding, and with only a client
+/// certificate.
 #[tokio::test]
 async fn tls_works_with_passwords_and_certificates() {
-    let (pki, identity) = authority();
-    let server = tls_server(
-        &pki,
+    let (authority, identity) = authority_and_server_identity();
+    let server = start_tls_server(
+        &authority,
         identity,
         "hostssl all app all scram-sha-256\nhostssl all robot all cert",
     );
     server.sql("CREATE ROLE app LOGIN PASSWORD 'secret'; CREATE ROLE robot LOGIN");
     server.sql("GRANT CREATE ON DATABASE postgres TO app");
     let url = server.url();
+
     for mode in MODES {
-        works(with_tls(
-            as_user(at(&url, mode), "app", "secret"),
-            pki.client(None),
+        assert_locking_works(with_tls(
+            as_user(config_at(&url, mode), "app", "secret"),
+            authority.client(None),
         ))
         .await;
     }
-    let backend = Postgres::new(with_tls(
-        as_user(at(&url, PostgresMode::Advisory), "app", "secret"),
-        pki.client(None),
+
+    let sidecar = open_backend(with_tls(
+        as_user(config_at(&url, PostgresMode::Advisory), "app", "secret"),
+        authority.client(None),
     ));
-    take(&backend, &attempt("k")).await;
+    sidecar.expect_granted(&acquire_request("k")).await;
     let encrypted =
         "SELECT s.ssl FROM pg_stat_ssl s JOIN pg_stat_activity USING (pid) WHERE usename = 'app'";
     assert_eq!(server.sql(encrypted), ["t"]);
+
     for statement in grants_sql(&SchemaName::default(), "robot").lines() {
         server.sql(statement);
     }
-    let robot = pki.client(Some(&pki.issue(&["robot"], false)));
-    works(with_tls(
-        as_user(at(&url, PostgresMode::Advisory), "robot", ""),
+    let robot = authority.client(Some(&authority.issue(&["robot"], false)));
+    assert_locking_works(with_tls(
+        as_user(config_at(&url, PostgresMode::Advisory), "robot", ""),
         robot,
     ))
     .await;
-    // Without its certificate, and in plain text, it is refused.
-    fails(
+
+    // The server refuses a client without its certificate, and a client that uses plain text.
+    expect_acquire_error(
         with_tls(
-            as_user(at(&url, PostgresMode::Row), "robot", ""),
-            pki.client(None),
+            as_user(config_at(&url, PostgresMode::Row), "robot", ""),
+            authority.client(None),
         ),
         ErrorCategory::Config,
     )
     .await;
-    let error = fails(
-        as_user(at(&url, PostgresMode::Row), "app", "secret"),
+    let error = expect_acquire_error(
+        as_user(config_at(&url, PostgresMode::Row), "app", "secret"),
         ErrorCategory::Config,
     )
     .await;
@@ -171,22 +180,26 @@ async fn tls_works_with_passwords_and_certificates() {
     );
 }
 
-/// N4: a server that speaks no TLS, and a missing file: never in plain text.
+/// The backend does not fall back to plain text if the server has no TLS or a certificate file is
+/// missing.
 #[tokio::test]
 async fn a_server_without_tls_is_not_used() {
-    let (pki, _) = authority();
-    let client = || pki.client(None);
+    let (authority, _) = authority_and_server_identity();
+    let client = || authority.client(None);
     let plain = PostgresServer::start(PostgresOptions::default());
-    let error = fails(
-        with_tls(at(&plain.url(), PostgresMode::Row), client()),
+
+    let error = expect_acquire_error(
+        with_tls(config_at(&plain.url(), PostgresMode::Row), client()),
         ErrorCategory::Tls,
     )
     .await;
     assert!(error.to_string().contains("does not speak TLS"), "{error}");
-    let mut unreadable = at(&plain.url(), PostgresMode::Row);
+
+    let mut unreadable = config_at(&plain.url(), PostgresMode::Row);
     unreadable.tls = Some(Arc::new(|| Err("ca.crt: not found".into())));
-    let error = fails(unreadable, ErrorCategory::Tls).await;
+    let error = expect_acquire_error(unreadable, ErrorCategory::Tls).await;
     assert!(error.to_string().contains("ca.crt"), "{error}");
+
     assert!(
         plain
             .sql("SELECT nspname FROM pg_namespace WHERE nspname = 'pawl'")
@@ -194,37 +207,37 @@ async fn a_server_without_tls_is_not_used() {
     );
 }
 
-/// Authorities that were swapped in the file are used at once, however long the pause between the attempts has become.
+/// A replaced CA file is used immediately, however long the backoff between connection attempts has
+/// become.
 #[tokio::test]
-async fn a_swapped_authority_is_read_again() {
-    let ((pki, identity), (stranger, _)) = (authority(), authority());
-    let server = tls_server(&pki, identity, "");
-    let file = Arc::new(Mutex::new(stranger.client(None)));
-    let mut config = at(&server.url(), PostgresMode::Advisory);
-    let read = Arc::clone(&file);
-    config.tls = Some(Arc::new(move || Ok((**read.lock().unwrap()).clone())));
+async fn a_replaced_authority_is_read_again() {
+    let (authority, identity) = authority_and_server_identity();
+    let (other_authority, _) = authority_and_server_identity();
+    let server = start_tls_server(&authority, identity, "");
+
+    let file = Arc::new(Mutex::new(other_authority.client(None)));
+    let mut config = config_at(&server.url(), PostgresMode::Advisory);
+    let file_for_tls = Arc::clone(&file);
+    config.tls = Some(Arc::new(move || {
+        Ok((**file_for_tls.lock().unwrap()).clone())
+    }));
     let dir = tempfile::tempdir().unwrap();
     let secrets = SecretDir::new(dir.path());
     std::fs::create_dir(dir.path().join("p")).unwrap();
     config.files = Arc::new(move || Some(secrets.load("p").ok()?.fingerprint()));
-    let backend = Postgres::new(config);
-    let error = backend
-        .acquire(&attempt("k"))
-        .await
-        .expect_err("it is a stranger");
+    let sidecar = open_backend(config);
+
+    let error = sidecar.expect_error(&acquire_request("k")).await;
     assert_eq!(error.category(), ErrorCategory::Tls, "{error}");
+
     sleep(Duration::from_secs(10)).await;
-    *file.lock().unwrap() = pki.client(None);
+    *file.lock().unwrap() = authority.client(None);
     std::fs::write(dir.path().join("p/ca.crt"), "another").unwrap();
-    let start = Instant::now();
-    while !matches!(
-        backend.acquire(&attempt("k")).await,
-        Ok(AcquireResponse::Granted(_))
-    ) {
-        assert!(
-            start.elapsed() < Duration::from_secs(2),
-            "the new authority is not read"
-        );
-        sleep(Duration::from_millis(10)).await;
-    }
+    wait_for("the new authority to be read")
+        .within(Duration::from_secs(2))
+        .until(async || {
+            let acquired = sidecar.backend.acquire(&acquire_request("k")).await;
+            matches!(acquired, Ok(AcquireResponse::Granted(_)))
+        })
+        .await;
 }

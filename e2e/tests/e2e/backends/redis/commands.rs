@@ -1,33 +1,30 @@
-//! Servers with renamed or disabled commands.
+//! Tests with servers that have renamed or disabled commands.
 
 use pawl_backends::redis::RedisConfig;
-use pawl_lock::{
-    Backend,
-    backend::{CallOutcome, ErrorCategory},
-};
+use pawl_lock::backend::{CallOutcome, ErrorCategory};
 
-use super::bench::{attempt, backend, configured, fails, release, server, take};
+use super::fixture::{attempt, open_backend, open_backend_at, start_server};
 
-/// The error names a required command that is missing, and no lock is attempted.
+/// If a required command is missing, the error names it, and no lock is attempted.
 #[tokio::test]
-async fn a_command_that_is_needed_is_named() {
+async fn a_missing_required_command_is_named() {
     for command in ["EVAL", "EVALSHA", "PEXPIREAT", "ZADD"] {
-        let server = server(&[&format!("rename-command {command} \"\"")]);
-        let error = fails(&backend(server.url()), &attempt()).await;
+        let server = start_server(&[&format!("rename-command {command} \"\"")]);
+        let error = open_backend_at(server.url()).expect_error(&attempt()).await;
         assert_eq!(
             (error.category(), error.outcome()),
             (ErrorCategory::Config, CallOutcome::NotApplied),
             "{error}"
         );
-        let named = format!("does not know the command {command},");
-        assert!(error.to_string().contains(&named), "{error}");
+        let expected = format!("does not know the command {command},");
+        assert!(error.to_string().contains(&expected), "{error}");
     }
 }
 
-/// Optional commands may be renamed, and the check reports the missing function. Without `HELLO` the server behaves
-/// like a proxy that speaks RESP2 only.
+/// Optional commands may be missing, and the check reports what is lost without them. Without
+/// `HELLO`, the server behaves like a proxy that speaks only RESP2.
 #[tokio::test]
-async fn commands_that_are_optional_may_be_renamed() {
+async fn optional_commands_may_be_missing() {
     for (command, finding) in [
         ("CLIENT", None),
         ("COMMAND", None),
@@ -36,16 +33,18 @@ async fn commands_that_are_optional_may_be_renamed() {
         ("PUBLISH", Some("HintsForbidden")),
         ("HELLO", Some("HintsForbidden")),
     ] {
-        let server = server(&[&format!("rename-command {command} \"\"")]);
-        let backend = configured(RedisConfig {
+        let server = start_server(&[&format!("rename-command {command} \"\"")]);
+        let sidecar = open_backend(RedisConfig {
             allow_eviction: true,
             ..RedisConfig::new(server.url())
         });
-        let found = backend.check().await.unwrap();
-        let found: Vec<_> = found.iter().map(|finding| finding.reason).collect();
-        assert_eq!(found, Vec::from_iter(finding), "{command}");
+
+        let findings = sidecar.backend.check().await.unwrap();
+        let reasons: Vec<_> = findings.iter().map(|finding| finding.reason).collect();
+        assert_eq!(reasons, Vec::from_iter(finding), "{command}");
+
         let hold = attempt();
-        let token = take(&backend, &hold).await;
-        backend.release(&release(&hold, token)).await.unwrap();
+        let granted = sidecar.expect_granted(&hold).await;
+        sidecar.release(&hold, granted.token).await;
     }
 }

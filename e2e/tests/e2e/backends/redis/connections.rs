@@ -1,98 +1,100 @@
-//! Connections that break, stall, or are cut between a call's effect and its answer.
+//! Tests with connections that break, stall, or are cut between a call's effect and its response.
 
-use std::{sync::Arc, time::Duration};
+use std::time::Duration;
 
-use pawl_e2e::server::proxy::{Fault, Proxy};
+use pawl_e2e::{
+    harness::{key, release_request, renew_request},
+    server::proxy::{Fault, Proxy},
+};
 use pawl_lock::{
-    Backend,
-    backend::{
-        AcquireResponse, BackendEvent, CallOutcome, ErrorCategory, EventHandler, RenewResponse,
-    },
+    BackendToken,
+    backend::{AcquireResponse, CallOutcome, ErrorCategory, RenewResponse},
 };
-use tokio::{
-    task::JoinSet,
-    time::{Instant, sleep, timeout},
-};
+use tokio::time::{Instant, sleep, timeout};
 
-use super::bench::{
-    PATIENCE, attempt, backend, fails, key, refused, release, renew, renewal, server, take,
-    take_in_the_end,
-};
+use super::fixture::{KEY, attempt, open_backend_at, start_server};
 
-/// R15: the script ran, but its answer was lost. The next call with the same id returns the outcome: one hold, one
-/// token.
+/// The script runs, but its response is lost. The next call with the same id reads the outcome
+/// back: there is one hold with one token.
 #[tokio::test]
-async fn an_answer_that_was_lost_is_read_back() {
-    let server = server(&[]);
+async fn a_lost_response_is_read_back() {
+    let server = start_server(&[]);
     let proxy = Proxy::start(server.port()).await;
-    let a = backend(format!("redis://127.0.0.1:{}", proxy.port()));
-    let b = backend(server.url());
-    let warm = attempt();
-    let granted = take(&a, &warm).await;
-    a.release(&release(&warm, granted)).await.unwrap();
+    let a = open_backend_at(format!("redis://127.0.0.1:{}", proxy.port()));
+    let b = open_backend_at(server.url());
+    let warm_up = attempt();
+    let granted = a.expect_granted(&warm_up).await;
+    a.release(&warm_up, granted.token).await;
 
     proxy.set(Fault::CutAnswers);
     let hold = attempt();
-    let error = fails(&a, &hold).await;
+    let error = a.expect_error(&hold).await;
     assert_eq!(
         (error.category(), error.outcome()),
         (ErrorCategory::Connection, CallOutcome::Unknown)
     );
-    refused(&b, &attempt()).await;
-    proxy.set(Fault::None);
-    let granted = take_in_the_end(&a, &hold).await;
-    let seen = b.inspect(&key()).await.unwrap();
-    assert_eq!(seen.holders.len(), 1);
-    assert_eq!(seen.holders[0].token, Some(granted.token));
+    b.expect_busy(&attempt()).await;
 
-    // The answer to a release was lost. The key is free nevertheless.
+    proxy.set(Fault::None);
+    let granted = a.acquire_until_granted(&hold).await;
+    let inspection = b.inspect(&key(KEY)).await;
+    assert_eq!(inspection.holders.len(), 1);
+    assert_eq!(inspection.holders[0].token, Some(granted.token));
+
+    // If the response to a release is lost, the key is free nevertheless.
     proxy.set(Fault::CutAnswers);
-    let error = a.release(&release(&hold, granted)).await.unwrap_err();
+    let error = a
+        .backend
+        .release(&release_request(&hold, granted.token))
+        .await
+        .unwrap_err();
     assert_eq!(error.outcome(), CallOutcome::Unknown);
     proxy.set(Fault::None);
-    let later = take_in_the_end(&b, &attempt()).await;
+    let later = b.acquire_until_granted(&attempt()).await;
     assert!(later.token > granted.token);
 }
 
-/// N1 at the backend: requests arrive, but their answers are dropped. The call returns no grant and ends with the
+/// Requests arrive, but their responses are dropped. The call returns no grant, and runs into the
 /// caller's timeout.
 #[tokio::test]
-async fn answers_that_are_swallowed_are_no_grant() {
-    let server = server(&[]);
+async fn a_dropped_response_is_not_a_grant() {
+    let server = start_server(&[]);
     let proxy = Proxy::start(server.port()).await;
-    let a = backend(format!("redis://127.0.0.1:{}", proxy.port()));
-    let warm = attempt();
-    let granted = take(&a, &warm).await;
-    a.release(&release(&warm, granted)).await.unwrap();
+    let a = open_backend_at(format!("redis://127.0.0.1:{}", proxy.port()));
+    let warm_up = attempt();
+    let granted = a.expect_granted(&warm_up).await;
+    a.release(&warm_up, granted.token).await;
+
     proxy.set(Fault::SwallowAnswers);
     let hold = attempt();
     assert!(
-        timeout(Duration::from_millis(300), Backend::acquire(&*a, &hold))
+        timeout(Duration::from_millis(300), a.backend.acquire(&hold))
             .await
             .is_err()
     );
-    let b = backend(server.url());
-    refused(&b, &attempt()).await;
+
+    let b = open_backend_at(server.url());
+    b.expect_busy(&attempt()).await;
 }
 
-/// R16 at the backend: clients are killed every 200 ms. The hold remains, no other caller gets the key, and the number
-/// of sockets stays small. `e2e/tests/nemesis/clients.rs` does the same with whole sidecars for a minute.
+/// The server kills all client connections every 200 ms. The hold survives, no other caller gets
+/// the key, and the number of sockets stays small. `nemesis/clients.rs` does the same with sidecar
+/// processes for a minute.
 #[tokio::test]
-async fn killed_clients_come_back_one_by_one() {
-    struct Silent;
-    impl EventHandler for Silent {
-        fn notify(&self, _: BackendEvent) {}
-    }
-    let server = server(&[]);
-    let (a, b) = (backend(server.url()), backend(server.url()));
-    let mut running = JoinSet::new();
-    for backend in [&a, &b] {
-        running.spawn(Arc::clone(backend).run(Arc::new(Silent)));
-    }
+async fn killed_connections_are_replaced_without_leaking_sockets() {
+    let server = start_server(&[]);
+    let [mut a, mut b] = [(); 2].map(|()| open_backend_at(server.url()));
+    a.start_background_task();
+    b.start_background_task();
     let hold = attempt();
-    let granted = take(&a, &hold).await;
+    let granted = a.expect_granted(&hold).await;
+
     let seconds = 5;
-    let (mut most, mut renewed, mut refusals, mut failed, mut kills) = (0, 0, 0, 0, 0);
+    let mut max_sockets = 0;
+    let mut renewals = 0;
+    let mut refusals = 0;
+    let mut failures = 0;
+    let mut kills = 0;
     let start = Instant::now();
     let mut next_kill = start;
     while start.elapsed() < Duration::from_secs(seconds) {
@@ -101,18 +103,21 @@ async fn killed_clients_come_back_one_by_one() {
             kills += 1;
             next_kill = Instant::now() + Duration::from_millis(200);
         }
-        match Backend::renew(&*a, &renewal(&hold, granted)).await {
-            Ok(RenewResponse::Extended { .. }) => renewed += 1,
+        match a.backend.renew(&renew_request(&hold, granted.token)).await {
+            Ok(RenewResponse::Extended { .. }) => renewals += 1,
             Ok(RenewResponse::NotOwner) => panic!("the hold was lost"),
-            Err(_) => failed += 1,
+            Err(_) => failures += 1,
         }
-        match Backend::acquire(&*b, &attempt()).await {
+        match b.backend.acquire(&attempt()).await {
             Ok(AcquireResponse::Busy(_)) => refusals += 1,
-            Ok(AcquireResponse::Granted(granted)) => panic!("a second believer: {granted:?}"),
-            Err(_) => failed += 1,
+            Ok(AcquireResponse::Granted(granted)) => {
+                panic!("the key has a second holder: {granted:?}")
+            }
+            Err(_) => failures += 1,
         }
+
         let clients: String = server.run(&["CLIENT", "LIST"]);
-        most = most.max(
+        max_sockets = max_sockets.max(
             clients
                 .lines()
                 .filter(|line| line.contains("name=pawl"))
@@ -120,27 +125,30 @@ async fn killed_clients_come_back_one_by_one() {
         );
         sleep(Duration::from_millis(10)).await;
     }
+
     eprintln!(
-        "{kills} kills, {renewed} renewals, {refusals} refusals, {failed} failures, {most} sockets at most"
+        "{kills} kills, {renewals} renewals, {refusals} refusals, {failures} failures, {max_sockets} sockets at most"
     );
     assert!(
-        kills > 4 * seconds / 2 && renewed > 10 && refusals > 10,
-        "it was not tried"
+        kills > 4 * seconds / 2 && renewals > 10 && refusals > 10,
+        "too few kills or calls to prove anything"
     );
-    assert!(most <= 4, "{most} sockets");
+    assert!(max_sockets <= 4, "{max_sockets} sockets");
 }
 
-/// The backend reconnects to an unreachable server with backoff. In between, calls fail at once.
+/// The backend reconnects to an unreachable server with backoff. Between two connection attempts,
+/// calls fail immediately.
 #[tokio::test]
-async fn a_server_that_is_away_is_asked_with_backoff() {
-    let server = server(&[]);
+async fn an_unreachable_server_is_retried_with_backoff() {
+    let server = start_server(&[]);
     let proxy = Proxy::start(server.port()).await;
     server.kill();
-    let a = backend(format!("redis://127.0.0.1:{}", proxy.port()));
+    let a = open_backend_at(format!("redis://127.0.0.1:{}", proxy.port()));
+
     let start = Instant::now();
     let mut calls = 0;
     while start.elapsed() < Duration::from_secs(2) {
-        let error = timeout(PATIENCE, fails(&a, &attempt())).await.unwrap();
+        let error = a.expect_error(&attempt()).await;
         assert_eq!(
             (error.category(), error.outcome()),
             (ErrorCategory::Connection, CallOutcome::NotApplied)
@@ -148,30 +156,23 @@ async fn a_server_that_is_away_is_asked_with_backoff() {
         calls += 1;
         sleep(Duration::from_millis(2)).await;
     }
+
     assert!(calls > 100, "{calls} calls");
     assert!(
         (2..60).contains(&proxy.accepted()),
-        "{} tries",
+        "{} connection attempts",
         proxy.accepted()
     );
+
     server.start_again();
-    let back = Instant::now();
-    take_in_the_end(&a, &attempt()).await;
+    let restarted_at = Instant::now();
+    a.acquire_until_granted(&attempt()).await;
     assert!(
-        back.elapsed() < Duration::from_secs(3),
+        restarted_at.elapsed() < Duration::from_secs(3),
         "{:?}",
-        back.elapsed()
+        restarted_at.elapsed()
     );
-    renew(
-        &a,
-        &attempt(),
-        pawl_lock::backend::HoldGrant {
-            token: pawl_lock::BackendToken::MIN,
-            previous: None,
-            session: 0,
-            valid_for: None,
-            wanted: None,
-        },
-    )
-    .await;
+
+    // A renewal gets a response too, even for a hold that does not exist.
+    a.renew(&attempt(), BackendToken::MIN).await;
 }

@@ -1,35 +1,31 @@
-//! Values that this version did not write, and names that were deleted.
+//! Tests with values that this version did not write, and with deleted Redis keys.
 
 use pawl_crds::conditions::reasons;
-use pawl_e2e::server::redis::RedisServer;
+use pawl_e2e::{
+    harness::{AcquireRequestExt as _, abandon_request, key, release_request, renew_request},
+    server::redis::RedisServer,
+};
 use pawl_lock::{
-    Backend, BackendError, FencingToken,
+    BackendError, FencingToken,
     backend::{AcquireRequest, CallOutcome, ErrorCategory, RenewResponse},
     lease::LockMode,
 };
 
-use super::bench::{
-    abandonment, attempt, backend, fails, key, release, renew, renewal, server, take,
-};
+use super::fixture::{ENTRIES_KEY, HEAD_KEY, KEY, attempt, open_backend_at, start_server};
 
-const HEAD: &str = "pawl:{faults/redis|key/a}";
-const ENTRIES: &str = "pawl:{faults/redis|key/a}:e";
-const FENCE: &str = "pawl:{faults/redis|key/a}:f";
+const FENCE_KEY: &str = "pawl:{faults/redis|key/a}:f";
 
-fn shared() -> AcquireRequest {
-    AcquireRequest {
-        mode: LockMode::Shared,
-        ..attempt()
-    }
+fn shared_attempt() -> AcquireRequest {
+    attempt().with_mode(LockMode::Shared)
 }
 
-/// All names with their values and expiries.
-fn contents(server: &RedisServer) -> Vec<(Option<Vec<u8>>, i64)> {
-    let of = |name| (server.run(&["DUMP", name]), server.run(&["PTTL", name]));
-    [HEAD, ENTRIES, FENCE].map(of).to_vec()
+/// Returns the value and the remaining ttl of each Redis key of the lock.
+fn snapshot(server: &RedisServer) -> Vec<(Option<Vec<u8>>, i64)> {
+    let dump = |name| (server.run(&["DUMP", name]), server.run(&["PTTL", name]));
+    [HEAD_KEY, ENTRIES_KEY, FENCE_KEY].map(dump).to_vec()
 }
 
-fn is_refused(error: &BackendError) {
+fn assert_unsupported_format(error: &BackendError) {
     assert_eq!(
         (error.category(), error.outcome(), error.reason()),
         (
@@ -44,53 +40,82 @@ fn is_refused(error: &BackendError) {
 
 #[tokio::test]
 async fn an_unknown_format_is_refused_and_never_rewritten() {
-    let server = server(&[]);
-    let a = backend(server.url());
+    let server = start_server(&[]);
+    let a = open_backend_at(server.url());
     let hold = attempt();
-    let granted = take(&a, &hold).await;
+    let granted = a.expect_granted(&hold).await;
+
     let newer = server
-        .run::<String>(&["GET", HEAD])
+        .run::<String>(&["GET", HEAD_KEY])
         .replace("pawl1", "pawl2");
-    let write = |command: &[&str]| {
+    let replace_data = |command: &[&str]| {
         let _: String = server.run(&["FLUSHALL"]);
         let _: redis::Value = server.run(command);
-        contents(&server)
+        snapshot(&server)
     };
+
     for command in [
-        &["SET", HEAD, &newer][..],
-        &["SET", HEAD, "pawl2 7 -"],
-        &["SET", HEAD, "pawl1 7 - another field"],
-        &["SET", HEAD, ""],
-        &["HSET", HEAD, "token", "7"],
+        &["SET", HEAD_KEY, &newer][..],
+        &["SET", HEAD_KEY, "pawl2 7 -"],
+        &["SET", HEAD_KEY, "pawl1 7 - another field"],
+        &["SET", HEAD_KEY, ""],
+        &["HSET", HEAD_KEY, "token", "7"],
     ] {
-        let before = write(command);
-        is_refused(&fails(&a, &hold).await);
-        let renewed = Backend::renew(&*a, &renewal(&hold, granted)).await;
-        is_refused(&renewed.unwrap_err());
-        is_refused(&a.release(&release(&hold, granted)).await.unwrap_err());
-        is_refused(&a.abandon(&abandonment(&hold)).await.unwrap_err());
-        is_refused(&a.inspect(&key()).await.unwrap_err());
-        assert_eq!(contents(&server), before, "{command:?}");
+        let before = replace_data(command);
+        assert_unsupported_format(&a.expect_error(&hold).await);
+        let renewed = a.backend.renew(&renew_request(&hold, granted.token)).await;
+        assert_unsupported_format(&renewed.unwrap_err());
+        assert_unsupported_format(
+            &a.backend
+                .release(&release_request(&hold, granted.token))
+                .await
+                .unwrap_err(),
+        );
+        assert_unsupported_format(
+            &a.backend
+                .abandon(&abandon_request(&hold))
+                .await
+                .unwrap_err(),
+        );
+        assert_unsupported_format(&a.backend.inspect(&key(KEY)).await.unwrap_err());
+        assert_eq!(snapshot(&server), before, "{command:?}");
     }
-    for command in [&["ZADD", ENTRIES, "0", "pawl2"][..], &["SET", ENTRIES, "7"]] {
-        let before = write(command);
-        is_refused(&fails(&a, &shared()).await);
-        is_refused(&a.abandon(&abandonment(&hold)).await.unwrap_err());
-        assert_eq!(contents(&server), before, "{command:?}");
+
+    for command in [
+        &["ZADD", ENTRIES_KEY, "0", "pawl2"][..],
+        &["SET", ENTRIES_KEY, "7"],
+    ] {
+        let before = replace_data(command);
+        assert_unsupported_format(&a.expect_error(&shared_attempt()).await);
+        assert_unsupported_format(
+            &a.backend
+                .abandon(&abandon_request(&hold))
+                .await
+                .unwrap_err(),
+        );
+        assert_eq!(snapshot(&server), before, "{command:?}");
     }
-    let before = write(&["SET", FENCE, "pawl2 7"]);
-    is_refused(&a.fence(&key(), FencingToken::MIN).await.unwrap_err());
-    assert_eq!(contents(&server), before);
+
+    let before = replace_data(&["SET", FENCE_KEY, "pawl2 7"]);
+    assert_unsupported_format(
+        &a.backend
+            .fence(&key(KEY), FencingToken::MIN)
+            .await
+            .unwrap_err(),
+    );
+    assert_eq!(snapshot(&server), before);
 }
 
-/// The key may be granted to anybody after its head was deleted, so the entries that remain must never count again.
+/// Once the head is deleted, the key may be granted to anyone, so the remaining entries must never
+/// count again.
 #[tokio::test]
-async fn shared_holds_end_with_their_head() {
-    let server = server(&[]);
-    let a = backend(server.url());
-    let hold = shared();
-    let granted = take(&a, &hold).await;
-    let _: i64 = server.run(&["DEL", HEAD]);
-    take(&a, &shared()).await;
-    assert_eq!(renew(&a, &hold, granted).await, RenewResponse::NotOwner);
+async fn shared_holds_are_lost_with_their_head() {
+    let server = start_server(&[]);
+    let a = open_backend_at(server.url());
+    let hold = shared_attempt();
+    let granted = a.expect_granted(&hold).await;
+
+    let _: i64 = server.run(&["DEL", HEAD_KEY]);
+    a.expect_granted(&shared_attempt()).await;
+    assert_eq!(a.renew(&hold, granted.token).await, RenewResponse::NotOwner);
 }

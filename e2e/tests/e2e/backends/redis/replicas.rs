@@ -1,58 +1,30 @@
-//! R6: failover to a replica.
+//! Tests of a failover to a replica.
 
 use std::time::Duration;
 
 use pawl_backends::redis::RedisConfig;
 use pawl_e2e::{
+    harness::{assert_extended, key, release_request, renew_request},
     server::{
         distance::Distance,
         proxy::{Fault, Proxy},
-        redis::{RedisOptions, RedisServer},
+        redis::RedisServer,
     },
     sidecar::Sidecar,
 };
-use pawl_lock::{
-    Backend,
-    backend::{AcquireResponse, CallOutcome, ErrorCategory, RenewResponse},
-};
+use pawl_lock::backend::{CallOutcome, ErrorCategory, RenewResponse};
 use serde_json::json;
-use tokio::{
-    task::JoinSet,
-    time::{Instant, sleep},
-};
+use tokio::{task::JoinSet, time::sleep};
 
-use super::bench::{
-    abandonment, attempt, backend, configured, fails, key, lives, release, renew, renewal, server,
-    take, take_in_the_end,
+use super::fixture::{
+    KEY, attempt, is_lease_alive, open_backend, open_backend_at, start_replica, start_server,
 };
-
-/// Starts a replica that reaches the primary through `port`, and waits until it is in sync.
-pub(super) async fn replica_of(primary: &RedisServer, port: u16) -> RedisServer {
-    let replica = RedisServer::start(RedisOptions {
-        replica_of: Some(port),
-        ..RedisOptions::default()
-    });
-    let start = Instant::now();
-    let says = |server: &RedisServer, words| {
-        server
-            .run::<String>(&["INFO", "replication"])
-            .contains(words)
-    };
-    while !(says(&replica, "master_link_status:up") && says(primary, "state=online")) {
-        assert!(
-            start.elapsed() < Duration::from_secs(20),
-            "the replica does not follow"
-        );
-        sleep(Duration::from_millis(20)).await;
-    }
-    replica
-}
 
 fn promote(replica: &RedisServer) {
     let _: String = replica.run(&["REPLICAOF", "NO", "ONE"]);
 }
 
-fn waiting_for_one(server: &RedisServer) -> RedisConfig {
+fn config_waiting_for_one_replica(server: &RedisServer) -> RedisConfig {
     let mut config = RedisConfig::new(server.url());
     config.wait_replicas = 1;
     // Long enough for a busy machine.
@@ -60,124 +32,128 @@ fn waiting_for_one(server: &RedisServer) -> RedisConfig {
     config
 }
 
-/// Without `waitReplicas`, a promoted replica may have missed the grant. The holder's renewal is refused, and tokens
-/// still increase.
+/// Without `waitReplicas`, a promoted replica may have missed the grant. The holder's renewal then
+/// fails, and tokens still increase.
 #[tokio::test]
-async fn a_promoted_replica_reports_a_grant_that_it_missed() {
-    let primary = server(&[]);
-    let link = Proxy::start(primary.port()).await;
-    let replica = replica_of(&primary, link.port()).await;
-    let a = backend(primary.url());
-    let findings = a.check().await.unwrap();
+async fn a_grant_that_the_promoted_replica_missed_is_lost() {
+    let primary = start_server(&[]);
+    let replication_proxy = Proxy::start(primary.port()).await;
+    let replica = start_replica(&primary, replication_proxy.port()).await;
+    let a = open_backend_at(primary.url());
+
+    let findings = a.backend.check().await.unwrap();
     assert!(
         matches!(&*findings, [finding] if finding.reason == "ReplicasUnconfirmed" && !finding.is_fatal),
         "{findings:?}"
     );
-    // A primary that needs a replica for its writes stops soon after it was cut off.
-    let need = |count| primary.run::<String>(&["CONFIG", "SET", "min-replicas-to-write", count]);
-    need("1");
-    assert_eq!(a.check().await.unwrap(), []);
-    need("0");
-    link.set(Fault::Stall);
+
+    // A primary that requires a replica stops accepting writes soon after it is cut off, so the
+    // check reports nothing.
+    let require_replicas =
+        |count| primary.run::<String>(&["CONFIG", "SET", "min-replicas-to-write", count]);
+    require_replicas("1");
+    assert_eq!(a.backend.check().await.unwrap(), []);
+    require_replicas("0");
+
+    replication_proxy.set(Fault::Stall);
     let hold = attempt();
-    let granted = take(&a, &hold).await;
+    let granted = a.expect_granted(&hold).await;
+
     primary.kill();
     promote(&replica);
-    let promoted = backend(replica.url());
+    let promoted = open_backend_at(replica.url());
     assert_eq!(
-        renew(&promoted, &hold, granted).await,
+        promoted.renew(&hold, granted.token).await,
         RenewResponse::NotOwner
     );
-    assert!(take(&promoted, &attempt()).await.token > granted.token);
+    assert!(promoted.expect_granted(&attempt()).await.token > granted.token);
 }
 
-/// With `waitReplicas`, a confirmed grant is on the replica.
+/// With `waitReplicas`, a grant is confirmed only once it is on the replica.
 #[tokio::test]
 async fn a_confirmed_grant_survives_a_failover() {
-    let primary = server(&[]);
-    let replica = replica_of(&primary, primary.port()).await;
-    let a = configured(waiting_for_one(&primary));
-    assert_eq!(a.check().await.unwrap(), []);
+    let primary = start_server(&[]);
+    let replica = start_replica(&primary, primary.port()).await;
+    let a = open_backend(config_waiting_for_one_replica(&primary));
+    assert_eq!(a.backend.check().await.unwrap(), []);
+
     let hold = attempt();
-    let granted = take(&a, &hold).await;
-    assert!(matches!(
-        renew(&a, &hold, granted).await,
-        RenewResponse::Extended { .. }
-    ));
+    let granted = a.expect_granted(&hold).await;
+    assert_extended(a.renew(&hold, granted.token).await);
+
     primary.kill();
     promote(&replica);
-    let promoted = backend(replica.url());
-    assert!(matches!(
-        renew(&promoted, &hold, granted).await,
-        RenewResponse::Extended { .. }
-    ));
+    let promoted = open_backend_at(replica.url());
+    assert_extended(promoted.renew(&hold, granted.token).await);
 }
 
-/// With `waitReplicas`, a grant or a renewal that no replica confirms is unknown. No release is sent for the grant,
-/// because one that arrives late would end the hold of a retry.
+/// With `waitReplicas`, a grant or a renewal that no replica confirms has an unknown outcome. The
+/// backend does not release such a grant, because a release that arrives late would end the hold of
+/// a retry.
 #[tokio::test]
 async fn an_unconfirmed_grant_stays_until_it_is_repeated_or_abandoned() {
-    let primary = server(&[]);
-    let replica = replica_of(&primary, primary.port()).await;
-    let mut config = waiting_for_one(&primary);
+    let primary = start_server(&[]);
+    let replica = start_replica(&primary, primary.port()).await;
+    let mut config = config_waiting_for_one_replica(&primary);
     config.replica_timeout = Duration::from_millis(500);
-    let a = configured(config);
+    let a = open_backend(config);
     let hold = attempt();
-    let granted = take_in_the_end(&a, &hold).await;
+    let granted = a.acquire_until_granted(&hold).await;
+
     replica.pause();
-    let error = Backend::renew(&*a, &renewal(&hold, granted))
+    let error = a
+        .backend
+        .renew(&renew_request(&hold, granted.token))
         .await
         .unwrap_err();
     assert_eq!(
         (error.category(), error.outcome()),
         (ErrorCategory::Unavailable, CallOutcome::Unknown)
     );
-    let mut hand_on = release(&hold, granted);
+
+    let mut handover = release_request(&hold, granted.token);
     let next = attempt();
-    hand_on.next = Some(next.clone());
-    let error = a.release(&hand_on).await.unwrap_err();
+    handover.next = Some(next.clone());
+    let error = a.backend.release(&handover).await.unwrap_err();
     assert_eq!(error.category(), ErrorCategory::Unavailable);
-    a.abandon(&abandonment(&next)).await.unwrap();
-    assert!(a.inspect(&key()).await.unwrap().holders.is_empty());
+    a.abandon(&next).await;
+    assert!(a.inspect(&key(KEY)).await.holders.is_empty());
+
     let again = attempt();
-    let error = fails(&a, &again).await;
+    let error = a.expect_error(&again).await;
     assert_eq!(
         (error.category(), error.outcome()),
         (ErrorCategory::Unavailable, CallOutcome::Unknown)
     );
-    assert_eq!(a.inspect(&key()).await.unwrap().holders.len(), 1);
+    assert_eq!(a.inspect(&key(KEY)).await.holders.len(), 1);
+
     replica.resume();
-    let start = Instant::now();
-    loop {
-        match Backend::acquire(&*a, &again).await {
-            Ok(AcquireResponse::Granted(later)) => {
-                assert!(later.token > granted.token);
-                break;
-            }
-            other => assert!(start.elapsed() < Duration::from_secs(10), "{other:?}"),
-        }
-    }
+    let later = a.acquire_until_granted(&again).await;
+    assert!(later.token > granted.token);
 }
 
-/// The replica is far away, and hundreds of callers acquire more keys in a second than there are round trips to it.
+/// The replica is far away, and hundreds of callers acquire more keys per second than there is time
+/// for round trips to it.
 #[tokio::test]
-async fn a_load_of_acquires_costs_no_held_lease() {
+async fn held_leases_survive_a_load_of_acquires() {
     const CALLERS: u32 = 200;
     const PAUSE: Duration = Duration::from_secs(2);
-    let primary = server(&[]);
+    let primary = start_server(&[]);
     let distance = Distance::with_delay(primary.port(), Duration::from_millis(40)).await;
-    let _replica = replica_of(&primary, distance.port()).await;
+    let _replica = start_replica(&primary, distance.port()).await;
     let spec = json!({
         "backend": { "redis": { "url": primary.url(), "waitReplicas": 1 } },
         "lease": { "ttl": "4s" },
     });
     let sidecar = Sidecar::start(&spec).await;
+
     let mut owner = sidecar.connect().await.unwrap();
     let mut held = Vec::new();
     for number in 0..6 {
         let path = Sidecar::lock(&format!("held/{number}"));
         held.push(owner.acquire(&path, "").await.unwrap());
     }
+
     let mut callers = JoinSet::new();
     for caller in 0..CALLERS {
         let mut connection = sidecar.connect().await.unwrap();
@@ -193,11 +169,12 @@ async fn a_load_of_acquires_costs_no_held_lease() {
         });
     }
     let granted: u32 = callers.join_all().await.into_iter().sum();
-    // The sidecar has closed the idle connection.
+
+    // The sidecar has closed the idle connection by now.
     let mut owner = sidecar.connect().await.unwrap();
     for lease in &held {
         assert!(
-            lives(&mut owner, lease).await,
+            is_lease_alive(&mut owner, lease).await,
             "{granted} acquires, {}",
             sidecar.log()
         );

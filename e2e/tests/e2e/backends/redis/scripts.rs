@@ -1,39 +1,40 @@
-//! Each Lua script alone, by `EVAL` with plain arguments.
+//! Tests each Lua script in isolation, by calling `EVAL` with plain arguments.
 
-use std::sync::LazyLock;
+use std::{collections::BTreeSet, sync::LazyLock};
 
 use pawl_backends::redis::scripts::{
     ABANDON, ACQUIRE, FENCE, INSPECT, PROBE, RAISE, RELEASE, RENEW, Script, TAKE_BACK,
 };
 use pawl_e2e::server::redis::RedisServer;
 
-use super::bench::server;
+use super::fixture::start_server;
 
-/// How far a time in an answer may be from the expected one, in milliseconds.
-const TOLERANCE: i64 = 5_000;
+/// How far a time in a reply may be from the expected one.
+const TOLERANCE_MS: i64 = 5_000;
 
-const LOCK: [&str; 2] = ["", ":e"];
+const LOCK_SUFFIXES: [&str; 2] = ["", ":e"];
 
-/// The scripts by the names that the table uses, each with the suffixes of its keys.
-fn script(name: &str) -> (&'static LazyLock<Script>, &'static [&'static str]) {
+/// Returns the script that has this name in [`CASES`], and the suffixes of its Redis keys.
+fn find_script(name: &str) -> (&'static LazyLock<Script>, &'static [&'static str]) {
     match name {
-        "acquire" => (&ACQUIRE, &LOCK),
-        "release" => (&RELEASE, &LOCK),
-        "renew" => (&RENEW, &LOCK),
-        "abandon" => (&ABANDON, &LOCK),
-        "take_back" => (&TAKE_BACK, &LOCK),
-        "raise" => (&RAISE, &LOCK),
-        "inspect" => (&INSPECT, &LOCK),
+        "acquire" => (&ACQUIRE, &LOCK_SUFFIXES),
+        "release" => (&RELEASE, &LOCK_SUFFIXES),
+        "renew" => (&RENEW, &LOCK_SUFFIXES),
+        "abandon" => (&ABANDON, &LOCK_SUFFIXES),
+        "take_back" => (&TAKE_BACK, &LOCK_SUFFIXES),
+        "raise" => (&RAISE, &LOCK_SUFFIXES),
+        "inspect" => (&INSPECT, &LOCK_SUFFIXES),
         "fence" => (&FENCE, &[":f"]),
-        "probe" => (&PROBE, &LOCK),
+        "probe" => (&PROBE, &LOCK_SUFFIXES),
         other => panic!("there is no script {other}"),
     }
 }
 
-/// One call: `SCRIPT ARGUMENTS = ANSWER`, without the first argument, which is always the same. The table writes
-/// - `,` for a blank within an argument, and `/` for the end of a line of the answer,
-/// - `@` for the server's clock in milliseconds, also with an offset as in `@+60000`,
-/// - `~N` for a time that may differ from N by [`TOLERANCE`].
+/// Named sequences of calls. Each call is written as `SCRIPT ARGUMENTS = REPLY`, without the first
+/// argument, which is always the same. The notation uses:
+/// - `,` for a space within an argument, and `/` for a line break in the reply,
+/// - `@` for the server's clock in milliseconds, optionally with an offset as in `@+60000`,
+/// - `~N` for a time that may differ from N by [`TOLERANCE_MS`].
 ///
 /// An attempt is `IDLE,MODE,TTL,ID,CHANNEL,OWNER ORDER,DELAY[,AGE,KEEP,REQUEST] [PROPOSED]`.
 const CASES: &[(&str, &[&str])] = &[
@@ -67,7 +68,7 @@ const CASES: &[(&str, &[&str])] = &[
         &[
             "acquire 0,x,60000,aa,c1,me fifo,0 = granted @ 0",
             "acquire 0,x,60000,bb,c2,you fifo,0,0,60000,0 = busy 0 ~60000 x @ ~0 ~60000 0 me",
-            // It arrived earlier, so it is first.
+            // This waiter arrived earlier, so it is first in the queue.
             "acquire 0,x,60000,cc,c2,them fifo,0,20000,60000,0 = busy 0 ~60000 x @ ~0 ~60000 0 me",
             "renew x,60000,aa,c1,me = extended 0 x ~20000",
             "release aa 0,x,60000,dd,c1,me fifo,0 = 1 busy 2 ~60000",
@@ -94,9 +95,9 @@ const CASES: &[(&str, &[&str])] = &[
             "renew x,60000,aa,c1,next,owner = extended 0",
             "inspect = 0 / x @ ~0 ~60000 0 next owner",
             "renew clock,x,60000,aa,c1,me = extended @",
-            // A proposal is bounded by a minute beside the server's clock.
+            // A proposed token is clamped to within one minute of the server's clock.
             "renew 8000000000000,x,60000,aa,c1,me = extended @+60000",
-            // It never shortens a hold.
+            // A renewal never shortens a hold.
             "renew x,10000,aa,c1,me = extended 0",
             "inspect = 0 / x @+60000 ~0 ~60000 0 me",
         ],
@@ -135,7 +136,7 @@ const CASES: &[(&str, &[&str])] = &[
             "acquire 0,x,60000,aa,c1,me any,0 = granted @ 0",
             "raise aa 7000000000000 = 7000000000000",
             "raise aa 7000000000000 = 7000000000000",
-            // Another hold may have the smaller number.
+            // Another hold may already have the smaller token.
             "raise aa 6000000000000 = 7000000000001",
         ],
     ),
@@ -152,42 +153,44 @@ const CASES: &[(&str, &[&str])] = &[
     ("the probe", &["probe c1 = @ 1"]),
 ];
 
-/// The time that `@` or `@+OFFSET` stands for.
-fn instant(word: &str, now: i64) -> Option<i64> {
+/// Returns the time that `@` or `@+OFFSET` stands for, or `None` for any other word.
+fn parse_time(word: &str, now: i64) -> Option<i64> {
     let offset = word.strip_prefix('@')?;
     Some(now + offset.parse().unwrap_or(0))
 }
 
-fn is_expected(expected: &str, word: &str, now: i64) -> bool {
+fn word_matches(expected: &str, word: &str, now: i64) -> bool {
     let time = expected
         .strip_prefix('~')
         .map(|time| time.parse().unwrap())
-        .or_else(|| instant(expected, now));
+        .or_else(|| parse_time(expected, now));
     match time {
         Some(time) => word
             .parse()
-            .is_ok_and(|number: i64| (number - time).abs() <= TOLERANCE),
+            .is_ok_and(|number: i64| (number - time).abs() <= TOLERANCE_MS),
         None => expected == word,
     }
 }
 
-fn clock(server: &RedisServer) -> i64 {
+fn server_time_ms(server: &RedisServer) -> i64 {
     let (seconds, micros): (i64, i64) = server.run(&["TIME"]);
     seconds * 1_000 + micros / 1_000
 }
 
 #[test]
-fn each_script_answers_as_its_comment_says() {
-    let server = server(&[]);
-    let mut tested = std::collections::BTreeSet::new();
+fn each_script_replies_as_documented() {
+    let server = start_server(&[]);
+    let mut tested = BTreeSet::new();
+
     for (number, (case, calls)) in CASES.iter().enumerate() {
         for call in *calls {
-            let now = clock(&server);
-            let (left, answer) = call.split_once(" = ").unwrap();
-            let mut given = left.split(' ');
-            let name = given.next().unwrap();
+            let now = server_time_ms(&server);
+            let (invocation, expected_reply) = call.split_once(" = ").unwrap();
+            let mut words = invocation.split(' ');
+            let name = words.next().unwrap();
             tested.insert(name);
-            let (script, suffixes) = script(name);
+            let (script, suffixes) = find_script(name);
+
             let mut command = vec![
                 "EVAL".to_owned(),
                 script.text().to_owned(),
@@ -199,20 +202,22 @@ fn each_script_answers_as_its_comment_says() {
                     .map(|suffix| format!("pawl:{{table|{number}}}{suffix}")),
             );
             command.push("86400000".to_owned());
-            command.extend(given.map(|word| {
-                instant(word, now).map_or(word.replace(',', " "), |time| time.to_string())
+            command.extend(words.map(|word| {
+                parse_time(word, now).map_or(word.replace(',', " "), |time| time.to_string())
             }));
             let command: Vec<&str> = command.iter().map(String::as_str).collect();
-            let said = server.run::<String>(&command).replace('\n', " / ");
-            let said: Vec<&str> = said.split(' ').collect();
-            let expected: Vec<&str> = answer.split(' ').collect();
-            let is_same = said.len() == expected.len()
+
+            let reply = server.run::<String>(&command).replace('\n', " / ");
+            let reply: Vec<&str> = reply.split(' ').collect();
+            let expected: Vec<&str> = expected_reply.split(' ').collect();
+            let is_match = reply.len() == expected.len()
                 && expected
                     .iter()
-                    .zip(&said)
-                    .all(|(expected, word)| is_expected(expected, word, now));
-            assert!(is_same, "{case}: {call}\n answered {said:?}");
+                    .zip(&reply)
+                    .all(|(expected, word)| word_matches(expected, word, now));
+            assert!(is_match, "{case}: {call}\n replied {reply:?}");
         }
     }
+
     assert_eq!(tested.len(), 9, "{tested:?}");
 }

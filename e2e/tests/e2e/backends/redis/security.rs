@@ -1,4 +1,4 @@
-//! Who may connect: TLS, passwords, permissions.
+//! Tests of TLS, passwords and permissions.
 
 use std::{
     sync::{Arc, Mutex},
@@ -6,10 +6,11 @@ use std::{
 };
 
 use pawl_backends::redis::{
-    Redis, RedisConfig,
+    RedisConfig,
     connection::{Credentials, CredentialsSource, TlsSource},
 };
 use pawl_e2e::{
+    harness::{BackendHandle, wait_for},
     server::{
         certs::{Authority, Identity, trusting},
         redis::{RedisOptions, RedisServer},
@@ -17,34 +18,31 @@ use pawl_e2e::{
     sidecar::{POLICY, Sidecar},
 };
 use pawl_kit::secrets::Secret;
-use pawl_lock::{
-    Backend,
-    backend::{CallOutcome, ErrorCategory},
-};
+use pawl_lock::backend::{CallOutcome, ErrorCategory};
 use rustls::ClientConfig;
 use serde_json::json;
 use tempfile::TempDir;
 use tokio::time::{Instant, sleep};
 
-use super::bench::{
-    PATIENCE, attempt, backend, configured, documented_rights, fails, lives, release, server, take,
+use super::fixture::{
+    attempt, documented_acl_rules, is_lease_alive, open_backend, open_backend_at, start_server,
 };
 
-fn with_tls(url: String, config: Arc<ClientConfig>) -> Arc<Redis> {
+fn open_with_tls(url: String, config: Arc<ClientConfig>) -> BackendHandle {
     let mut redis = RedisConfig::new(url);
     redis.tls = Some(TlsSource::new(move || Ok(Arc::clone(&config))));
-    configured(redis)
+    open_backend(redis)
 }
 
-fn tls_server(clients: Option<&Authority>, identity: Identity) -> RedisServer {
+fn start_tls_server(client_authority: Option<&Authority>, identity: Identity) -> RedisServer {
     RedisServer::start(RedisOptions {
-        tls: Some((clients.map(Authority::certificate), identity)),
+        tls: Some((client_authority.map(Authority::certificate), identity)),
         ..RedisOptions::default()
     })
 }
 
-async fn is_refused_for_tls(backend: &Redis, reason: &str) {
-    let error = fails(backend, &attempt()).await;
+async fn assert_tls_error(sidecar: &BackendHandle, reason: &str) {
+    let error = sidecar.expect_error(&attempt()).await;
     assert_eq!(
         (error.category(), error.outcome()),
         (ErrorCategory::Tls, CallOutcome::NotApplied),
@@ -56,77 +54,82 @@ async fn is_refused_for_tls(backend: &Redis, reason: &str) {
     );
 }
 
-/// N4: there is no way back to plain text.
+/// The backend never falls back to plain text, and its error says which side expected TLS.
 #[tokio::test]
 async fn tls_and_plain_text_are_distinguished() {
     let authority = Authority::new("ours");
-    let server = tls_server(None, authority.issue(&["localhost"], false));
-    take(
-        &with_tls(server.tls_url(), authority.client(None)),
-        &attempt(),
-    )
-    .await;
+    let server = start_tls_server(None, authority.issue(&["localhost"], false));
+    open_with_tls(server.tls_url(), authority.client(None))
+        .expect_granted(&attempt())
+        .await;
+
     let plain = server
         .url()
         .replace("redis:", "rediss:")
         .replace("127.0.0.1", "localhost");
-    // Redis answers a TLS hello with an error, by closing, or waits for the end of the line.
-    is_refused_for_tls(&with_tls(plain, authority.client(None)), "not_tls").await;
+    // Redis responds to a TLS hello with an error, closes the connection, or waits for the end of
+    // the line.
+    assert_tls_error(&open_with_tls(plain, authority.client(None)), "not_tls").await;
+
     let encrypted = server.tls_url().replace("rediss:", "redis:");
-    is_refused_for_tls(&backend(encrypted), "tls_expected").await;
+    assert_tls_error(&open_backend_at(encrypted), "tls_expected").await;
 }
 
-/// As with `redis-cli --tls --cacert server.crt`.
+/// This matches `redis-cli --tls --cacert server.crt`.
 #[tokio::test]
 async fn a_self_signed_certificate_can_be_its_own_authority() {
-    let own = Authority::self_signed(&["localhost"]);
-    let server = tls_server(None, own.clone());
-    let a = with_tls(server.tls_url(), trusting(&own.certificate));
-    take(&a, &attempt()).await;
+    let self_signed = Authority::self_signed(&["localhost"]);
+    let server = start_tls_server(None, self_signed.clone());
+    let a = open_with_tls(server.tls_url(), trusting(&self_signed.certificate));
+    a.expect_granted(&attempt()).await;
+
     let another = Authority::self_signed(&["localhost"]);
-    let b = with_tls(server.tls_url(), trusting(&another.certificate));
-    let error = fails(&b, &attempt()).await;
+    let b = open_with_tls(server.tls_url(), trusting(&another.certificate));
+    let error = b.expect_error(&attempt()).await;
     assert_eq!(error.category(), ErrorCategory::Tls, "{error}");
 }
 
-/// Old instructions for `openssl` make certificates of version 1.
+/// Outdated `openssl` instructions produce X.509 version 1 certificates.
 #[tokio::test]
-async fn a_certificate_of_version_1_is_refused_with_the_remedy() {
-    let server = tls_server(None, Identity::of_version_1("localhost"));
-    let a = with_tls(server.tls_url(), Authority::new("ours").client(None));
-    is_refused_for_tls(&a, "certificate_version").await;
-    let error = fails(&a, &attempt()).await.to_string();
+async fn a_version_1_certificate_is_refused_with_the_fix() {
+    let server = start_tls_server(None, Identity::of_version_1("localhost"));
+    let a = open_with_tls(server.tls_url(), Authority::new("ours").client(None));
+    assert_tls_error(&a, "certificate_version").await;
+    let error = a.expect_error(&attempt()).await.to_string();
     assert!(error.contains("issue one of version 3"), "{error}");
 }
 
 #[tokio::test]
-async fn a_server_may_ask_for_a_certificate_of_ours() {
+async fn a_server_may_require_a_client_certificate() {
     let authority = Authority::new("ours");
-    let server = tls_server(Some(&authority), authority.issue(&["localhost"], false));
-    let ours = authority.issue(&["sidecar"], false);
+    let server = start_tls_server(Some(&authority), authority.issue(&["localhost"], false));
+
+    let client_identity = authority.issue(&["sidecar"], false);
     let hold = attempt();
-    let a = with_tls(server.tls_url(), authority.client(Some(&ours)));
-    let granted = take(&a, &hold).await;
-    a.release(&release(&hold, granted)).await.unwrap();
-    is_refused_for_tls(
-        &with_tls(server.tls_url(), authority.client(None)),
+    let a = open_with_tls(server.tls_url(), authority.client(Some(&client_identity)));
+    let granted = a.expect_granted(&hold).await;
+    a.release(&hold, granted.token).await;
+
+    assert_tls_error(
+        &open_with_tls(server.tls_url(), authority.client(None)),
         "client_certificate_required",
     )
     .await;
+
     let foreign = Authority::new("another").issue(&["sidecar"], false);
-    let error = fails(
-        &with_tls(server.tls_url(), authority.client(Some(&foreign))),
-        &attempt(),
-    )
-    .await;
+    let error = open_with_tls(server.tls_url(), authority.client(Some(&foreign)))
+        .expect_error(&attempt())
+        .await;
     assert_eq!(error.category(), ErrorCategory::Tls, "{error}");
 }
 
-/// A server gets a certificate of a new authority, and the policy's `ca.crt` follows.
+/// The server switches to a certificate of a new authority, and the policy's `ca.crt` is updated
+/// afterwards.
 #[tokio::test]
-async fn leases_outlive_a_new_authority() {
-    let (old, new) = (Authority::new("old"), Authority::new("new"));
-    let server = tls_server(None, old.issue(&["localhost"], false));
+async fn leases_survive_a_change_of_authority() {
+    let old = Authority::new("old");
+    let new = Authority::new("new");
+    let server = start_tls_server(None, old.issue(&["localhost"], false));
     let secrets = TempDir::new().unwrap();
     let trusted = secrets.path().join(POLICY).join("ca.crt");
     std::fs::create_dir(secrets.path().join(POLICY)).unwrap();
@@ -135,6 +138,7 @@ async fn leases_outlive_a_new_authority() {
         "backend": { "redis": { "url": server.tls_url(), "tls": { "caSecretRef": { "name": "ca" } } } },
         "lease": { "ttl": "2400ms" },
     });
+
     let environment = [("PAWL_SECRETS", secrets.path().into())];
     let sidecar = Sidecar::start_in(&environment, "sidecar", &spec).await;
     let mut owner = sidecar.connect().await.unwrap();
@@ -143,7 +147,8 @@ async fn leases_outlive_a_new_authority() {
     new.issue(&["localhost"], false)
         .write(secrets.path(), "server");
     let path = |name| secrets.path().join(name).display().to_string();
-    let (certificate, key) = (path("server.crt"), path("server.key"));
+    let certificate = path("server.crt");
+    let key = path("server.key");
     let change = [
         "CONFIG",
         "SET",
@@ -154,39 +159,56 @@ async fn leases_outlive_a_new_authority() {
     ];
     let _: String = server.run(&change);
     server.kill_clients();
-    let start = Instant::now();
-    while !sidecar.log().contains("unknown_ca") {
-        assert!(start.elapsed() < PATIENCE, "{}", sidecar.log());
-        sleep(Duration::from_millis(5)).await;
-    }
+
+    wait_for("the sidecar to reject the new certificate")
+        .until_ok(async || {
+            let log = sidecar.log();
+            if log.contains("unknown_ca") {
+                Ok(())
+            } else {
+                Err(log)
+            }
+        })
+        .await;
+
     std::fs::write(&trusted, new.certificate()).unwrap();
     sleep(Duration::from_secs(3)).await;
-    assert!(lives(&mut owner, &lease).await, "{}", sidecar.log());
+    assert!(
+        is_lease_alive(&mut owner, &lease).await,
+        "{}",
+        sidecar.log()
+    );
 }
 
-/// Asks until it works, at most for the backoff of wrong configurations.
-async fn heals(backend: &Redis) {
-    let start = Instant::now();
-    while let Err(error) = backend.check().await {
-        assert!(start.elapsed() < PATIENCE, "it does not heal: {error}");
-        sleep(Duration::from_millis(20)).await;
-    }
+/// Waits until the check succeeds, which may take as long as the backoff after a configuration
+/// error.
+async fn wait_until_healthy(sidecar: &BackendHandle) {
+    wait_for("the backend to recover")
+        .until_ok(async || sidecar.backend.check().await)
+        .await;
 }
 
-fn with_password(url: String, username: Option<&str>, password: &Arc<Mutex<String>>) -> Arc<Redis> {
+fn open_with_password(
+    url: String,
+    username: Option<&str>,
+    password: &Arc<Mutex<String>>,
+) -> BackendHandle {
     let mut config = RedisConfig::new(url);
-    let (username, password) = (username.map(str::to_owned), Arc::clone(password));
+    let username = username.map(str::to_owned);
+    let password = Arc::clone(password);
     config.credentials = CredentialsSource::new(move || {
         Ok(Credentials {
             username: username.clone(),
             password: Some(Secret::new(password.lock().unwrap().clone())),
         })
     });
-    configured(config)
+    open_backend(config)
 }
 
-async fn is_misconfigured(backend: &Redis) -> String {
-    let error = fails(backend, &attempt()).await;
+/// Asserts that an acquire fails with a configuration error that does not reveal the password, and
+/// returns its message.
+async fn expect_config_error(sidecar: &BackendHandle) -> String {
+    let error = sidecar.expect_error(&attempt()).await;
     assert_eq!(error.category(), ErrorCategory::Config, "{error}");
     assert!(
         !format!("{error} {error:?}").contains("hunter2"),
@@ -195,39 +217,43 @@ async fn is_misconfigured(backend: &Redis) -> String {
     error.to_string()
 }
 
-/// R14: no password, a wrong one, a changed one; no storm of tries.
+/// A wrong password is reported without flooding the server with connections. A corrected or
+/// rotated password is picked up.
 #[tokio::test]
-async fn a_password_must_be_right_and_may_change() {
-    let server = server(&[
+async fn a_wrong_password_is_refused_and_a_changed_one_is_used() {
+    let server = start_server(&[
         "user app on >hunter2 ~pawl:* &pawl:* +@all",
         "user default on nopass ~* &* +@all",
     ]);
     let password = Arc::new(Mutex::new("wrong-hunter2".to_owned()));
-    let a = with_password(server.url(), Some("app"), &password);
-    let before: u64 = received(&server);
+    let a = open_with_password(server.url(), Some("app"), &password);
+
+    let before: u64 = count_connections(&server);
     let start = Instant::now();
     while start.elapsed() < Duration::from_secs(1) {
-        assert!(is_misconfigured(&a).await.contains("password"));
+        assert!(expect_config_error(&a).await.contains("password"));
         sleep(Duration::from_millis(2)).await;
     }
-    // One is the question itself.
+    // One of these connections is the query for the count itself.
     assert!(
-        received(&server) - before <= 3,
-        "{} tries",
-        received(&server) - before
+        count_connections(&server) - before <= 3,
+        "{} connections",
+        count_connections(&server) - before
     );
-    *password.lock().unwrap() = "hunter2".to_owned();
-    heals(&a).await;
-    take(&a, &attempt()).await;
 
-    // The password is changed and the connections of the old one are ended, as an administrator does.
+    *password.lock().unwrap() = "hunter2".to_owned();
+    wait_until_healthy(&a).await;
+    a.expect_granted(&attempt()).await;
+
+    // Rotate the password and close the connections that used the old one, as an administrator
+    // would.
     let _: String = server.run(&["ACL", "SETUSER", "app", ">hunter2-new", "<hunter2"]);
     *password.lock().unwrap() = "hunter2-new".to_owned();
     server.kill_clients();
-    heals(&a).await;
+    wait_until_healthy(&a).await;
 }
 
-fn received(server: &RedisServer) -> u64 {
+fn count_connections(server: &RedisServer) -> u64 {
     let stats: String = server.run(&["INFO", "stats"]);
     stats
         .lines()
@@ -241,54 +267,58 @@ fn received(server: &RedisServer) -> u64 {
 }
 
 #[tokio::test]
-async fn a_server_with_a_password_wants_one() {
-    let server = server(&["requirepass hunter2"]);
+async fn a_missing_password_is_reported() {
+    let server = start_server(&["requirepass hunter2"]);
     assert!(
-        is_misconfigured(&backend(server.url()))
+        expect_config_error(&open_backend_at(server.url()))
             .await
             .contains("password")
     );
-    let right = Arc::new(Mutex::new("hunter2".to_owned()));
-    take(&with_password(server.url(), None, &right), &attempt()).await;
+
+    let password = Arc::new(Mutex::new("hunter2".to_owned()));
+    open_with_password(server.url(), None, &password)
+        .expect_granted(&attempt())
+        .await;
 }
 
-/// A user that may do what `docs/backends/redis.md` says and nothing else can lock; one that may not is told so by `check`,
-/// before a lock is tried.
+/// A user with exactly the permissions in `docs/backends/redis.md` can lock. If one is missing,
+/// `check` reports it before a lock is attempted.
 #[tokio::test]
-async fn permissions_are_looked_at_before_a_lock_is_tried() {
-    let rules = documented_rights("+eval");
-    let server = server(&[&format!("user pawl on >hunter2 {rules}")]);
+async fn permissions_are_checked_before_a_lock_is_attempted() {
+    let rules = documented_acl_rules("+eval");
+    let server = start_server(&[&format!("user pawl on >hunter2 {rules}")]);
     let password = Arc::new(Mutex::new("hunter2".to_owned()));
-    let a = with_password(server.url(), Some("pawl"), &password);
-    assert_eq!(a.check().await.unwrap(), []);
+    let a = open_with_password(server.url(), Some("pawl"), &password);
+
+    assert_eq!(a.backend.check().await.unwrap(), []);
     let hold = attempt();
-    let granted = take(&a, &hold).await;
-    a.release(&release(&hold, granted)).await.unwrap();
+    let granted = a.expect_granted(&hold).await;
+    a.release(&hold, granted.token).await;
 
     for missing in ["-pexpireat", "-zadd", "-evalsha", "resetkeys"] {
         let _: String = server.run(&["ACL", "SETUSER", "pawl", missing]);
-        let error = a.check().await.unwrap_err();
+        let error = a.backend.check().await.unwrap_err();
         assert_eq!(
             error.category(),
             ErrorCategory::Config,
             "{missing}: {error}"
         );
-        let back = if missing == "resetkeys" {
+        let restored = if missing == "resetkeys" {
             "~pawl:*".to_owned()
         } else {
             missing.replace('-', "+")
         };
-        let _: String = server.run(&["ACL", "SETUSER", "pawl", &back]);
-        assert_eq!(a.check().await.unwrap(), [], "{missing}");
+        let _: String = server.run(&["ACL", "SETUSER", "pawl", &restored]);
+        assert_eq!(a.backend.check().await.unwrap(), [], "{missing}");
     }
 
-    // Without the channels locks work, and the check says what is missing.
+    // Without access to the channels, locks still work, and the check reports what is missing.
     let _: String = server.run(&["ACL", "SETUSER", "pawl", "resetchannels"]);
-    let b = with_password(server.url(), Some("pawl"), &password);
-    let findings = b.check().await.unwrap();
+    let b = open_with_password(server.url(), Some("pawl"), &password);
+    let findings = b.backend.check().await.unwrap();
     assert!(
         matches!(&*findings, [finding] if finding.reason == "HintsForbidden" && !finding.is_fatal),
         "{findings:?}"
     );
-    take(&b, &hold).await;
+    b.expect_granted(&hold).await;
 }

@@ -1,134 +1,135 @@
-//! A server that pauses, loses its data, or changes its clock.
+//! Tests with a server that pauses, loses its data, or changes its clock.
 
 use std::time::Duration;
 
 use pawl_backends::redis::RedisConfig;
-use pawl_e2e::server::{
-    clock::ShiftedClock,
-    redis::{RedisOptions, RedisServer},
+use pawl_e2e::{
+    harness::{
+        AcquireRequestExt as _, abandon_request, acquire_request, assert_extended, key,
+        renew_request, wait_for,
+    },
+    server::{
+        clock::ShiftedClock,
+        redis::{RedisOptions, RedisServer},
+    },
 };
 use pawl_lock::{
-    Backend,
-    backend::{AbandonResponse, AcquireResponse, RenewResponse},
+    FencingToken,
+    backend::{AbandonResponse, RenewResponse},
+    lease::LockMode,
 };
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, timeout};
 
-use super::bench::{
-    abandonment, attempt, attempt_for, backend, configured, fails, key, refused, release, renew,
-    renewal, server, take, take_in_the_end,
+use super::fixture::{
+    ENTRIES_KEY, HEAD_KEY, KEY, attempt, open_backend, open_backend_at, start_server,
 };
 
-/// R1: the server is paused for longer than the ttl. The renewal that was in flight does not revive the hold.
+/// The server is paused for longer than the ttl. The renewal that was in flight does not revive the
+/// hold.
 #[tokio::test]
 async fn a_hold_that_expired_in_a_pause_is_not_revived() {
-    let server = server(&[]);
-    let (a, b) = (backend(server.url()), backend(server.url()));
-    let hold = attempt_for(Duration::from_millis(600));
-    let granted = take(&a, &hold).await;
-    server.pause();
-    let renewal_request = renewal(&hold, granted);
-    assert!(
-        timeout(
-            Duration::from_secs(1),
-            Backend::renew(&*a, &renewal_request)
-        )
-        .await
-        .is_err()
-    );
-    server.resume();
-    assert_eq!(renew(&a, &hold, granted).await, RenewResponse::NotOwner);
-    let next = take(&b, &attempt()).await;
-    assert!(next.token > granted.token);
-    let late = a.release(&release(&hold, granted)).await.unwrap();
-    assert!(!late.was_owner);
-    refused(&a, &attempt()).await;
-}
+    let server = start_server(&[]);
+    let a = open_backend_at(server.url());
+    let b = open_backend_at(server.url());
+    let hold = attempt().with_ttl(Duration::from_millis(600));
+    let granted = a.expect_granted(&hold).await;
 
-/// R2: the caller gives up during the pause. Within a second after it another caller gets the key, although the ttl is
-/// a minute.
-#[tokio::test]
-async fn a_call_given_up_in_a_pause_is_compensated_within_a_second() {
-    let server = server(&[]);
-    let (a, b) = (backend(server.url()), backend(server.url()));
-    take(&b, &Other::attempt()).await;
-    refused(&a, &Other::attempt()).await;
     server.pause();
-    let given_up = attempt();
+    let renewal = renew_request(&hold, granted.token);
     assert!(
-        timeout(Duration::from_secs(1), Backend::acquire(&*a, &given_up))
+        timeout(Duration::from_secs(1), a.backend.renew(&renewal))
             .await
             .is_err()
     );
-    let abandonment = abandonment(&given_up);
-    let mut abandon = a.abandon(&abandonment);
+    server.resume();
+
+    assert_eq!(a.renew(&hold, granted.token).await, RenewResponse::NotOwner);
+    let next = b.expect_granted(&attempt()).await;
+    assert!(next.token > granted.token);
+    let late = a.release(&hold, granted.token).await;
+    assert!(!late.was_owner);
+    a.expect_busy(&attempt()).await;
+}
+
+/// An acquire is cancelled during a pause. Within a second after the pause another caller gets the
+/// key, although the ttl is a minute.
+#[tokio::test]
+async fn a_call_cancelled_during_a_pause_is_undone_within_a_second() {
+    let server = start_server(&[]);
+    let a = open_backend_at(server.url());
+    let b = open_backend_at(server.url());
+    // Use another key first, so that the connections are open before the pause.
+    b.expect_granted(&acquire_request("key/other")).await;
+    a.expect_busy(&acquire_request("key/other")).await;
+
+    server.pause();
+    let cancelled = attempt();
+    assert!(
+        timeout(Duration::from_secs(1), a.backend.acquire(&cancelled))
+            .await
+            .is_err()
+    );
+    let request = abandon_request(&cancelled);
+    let mut abandon = a.backend.abandon(&request);
     assert!(
         timeout(Duration::from_millis(200), &mut abandon)
             .await
             .is_err()
     );
+
     server.resume();
-    let healed = Instant::now();
+    let resumed_at = Instant::now();
     assert_eq!(abandon.await.unwrap(), AbandonResponse::Settled);
-    take(&b, &attempt()).await;
+    b.expect_granted(&attempt()).await;
     assert!(
-        healed.elapsed() < Duration::from_secs(1),
+        resumed_at.elapsed() < Duration::from_secs(1),
         "{:?}",
-        healed.elapsed()
+        resumed_at.elapsed()
     );
 }
 
-/// A second key, so that the connections are open before the pause.
-struct Other;
-
-impl Other {
-    fn attempt() -> pawl_lock::backend::AcquireRequest {
-        pawl_lock::backend::AcquireRequest {
-            key: pawl_lock::Key::try_new("key/other").unwrap(),
-            ..attempt()
-        }
-    }
-}
-
-/// An acquire that arrives after its abandonment, for example on another connection, takes nothing because of the
-/// tombstone. No hold and no place remains, and the tombstone expires.
+/// An acquire may arrive after its attempt was abandoned, for example on another connection. The
+/// tombstone makes sure that it leaves no hold and no queue entry, and the tombstone itself
+/// expires.
 #[tokio::test]
-async fn an_acquire_that_arrives_after_its_abandonment_takes_nothing() {
-    let server = server(&[]);
-    let (a, b) = (backend(server.url()), backend(server.url()));
+async fn an_acquire_that_arrives_after_its_abandon_has_no_effect() {
+    let server = start_server(&[]);
+    let a = open_backend_at(server.url());
+    let b = open_backend_at(server.url());
     let late = attempt();
-    assert_eq!(
-        b.abandon(&abandonment(&late)).await.unwrap(),
-        AbandonResponse::Settled
+    assert_eq!(b.abandon(&late).await, AbandonResponse::Settled);
+
+    a.expect_busy(&late).await;
+    let inspection = b.inspect(&key(KEY)).await;
+    assert!(
+        inspection.holders.is_empty() && inspection.waiters == 0,
+        "{inspection:?}"
     );
-    refused(&a, &late).await;
-    let seen = b.inspect(&key()).await.unwrap();
-    assert!(seen.holders.is_empty() && seen.waiters == 0, "{seen:?}");
-    take(&b, &attempt()).await;
-    let left: i64 = server.run(&["PTTL", "pawl:{faults/redis|key/a}:e"]);
-    assert!((100_000..=120_000).contains(&left), "{left}");
+    b.expect_granted(&attempt()).await;
+
+    let remaining: i64 = server.run(&["PTTL", ENTRIES_KEY]);
+    assert!((100_000..=120_000).contains(&remaining), "{remaining}");
 }
 
-/// R3: a server without an append-only file is killed. The hold is lost, its renewal is refused, and tokens still
-/// increase. R4: with an append-only file nothing is lost.
+/// When a server without an append-only file is killed, the hold is lost, its renewal fails, and
+/// tokens still increase. With an append-only file, nothing is lost.
 #[tokio::test]
-async fn a_restart_loses_what_was_not_written_and_nothing_else() {
+async fn a_restart_loses_only_what_was_not_persisted() {
     for appendonly in [false, true] {
         let server = RedisServer::start(RedisOptions {
             appendonly,
             ..RedisOptions::default()
         });
-        let (a, b) = (backend(server.url()), backend(server.url()));
+        let a = open_backend_at(server.url());
+        let b = open_backend_at(server.url());
         let hold = attempt();
-        let granted = take(&a, &hold).await;
+        let granted = a.expect_granted(&hold).await;
+
         server.kill();
-        fails(&b, &attempt()).await;
+        b.expect_error(&attempt()).await;
         server.start_again();
-        let renewed = loop {
-            if let Ok(renewed) = Backend::renew(&*a, &renewal(&hold, granted)).await {
-                break renewed;
-            }
-            sleep(Duration::from_millis(10)).await;
-        };
+        let renewed = a.renew_until_response(&hold, granted.token).await;
+
         if appendonly {
             assert_eq!(
                 renewed,
@@ -138,129 +139,113 @@ async fn a_restart_loses_what_was_not_written_and_nothing_else() {
                     valid_for: None,
                 }
             );
-            assert_eq!(take(&a, &hold).await.token, granted.token);
+            assert_eq!(a.expect_granted(&hold).await.token, granted.token);
         } else {
             assert_eq!(renewed, RenewResponse::NotOwner);
-            assert!(take_in_the_end(&b, &attempt()).await.token > granted.token);
+            assert!(b.acquire_until_granted(&attempt()).await.token > granted.token);
         }
     }
 }
 
-/// R10: the server loses its scripts between any two calls.
+/// The server's script cache is flushed between any two calls.
 #[tokio::test]
-async fn forgotten_scripts_are_sent_again() {
-    let server = server(&[]);
-    let a = backend(server.url());
+async fn flushed_scripts_are_sent_again() {
+    let server = start_server(&[]);
+    let a = open_backend_at(server.url());
     for _ in 0..3 {
-        let forget = || server.run::<String>(&["SCRIPT", "FLUSH"]);
-        forget();
+        let flush_scripts = || server.run::<String>(&["SCRIPT", "FLUSH"]);
+        flush_scripts();
         let hold = attempt();
-        let granted = take(&a, &hold).await;
-        forget();
+        let granted = a.expect_granted(&hold).await;
+        flush_scripts();
         assert_eq!(
-            renew(&a, &hold, granted).await,
+            a.renew(&hold, granted.token).await,
             RenewResponse::Extended {
                 wanted: None,
                 token: None,
                 valid_for: None,
             }
         );
-        forget();
-        assert_eq!(a.inspect(&key()).await.unwrap().holders.len(), 1);
-        forget();
-        assert!(a.release(&release(&hold, granted)).await.unwrap().was_owner);
-        forget();
-        assert_eq!(
-            a.abandon(&abandonment(&hold)).await.unwrap(),
-            AbandonResponse::Settled
-        );
+        flush_scripts();
+        assert_eq!(a.inspect(&key(KEY)).await.holders.len(), 1);
+        flush_scripts();
+        a.expect_released(&hold, granted.token).await;
+        flush_scripts();
+        assert_eq!(a.abandon(&hold).await, AbandonResponse::Settled);
     }
 }
 
-/// R12: the server's clock jumps ahead. The hold expires early, and its next renewal is refused. If the clock is set
-/// back, a renewal restores the ttl. Tokens increase in both cases.
+/// When the server's clock jumps ahead, the hold expires early and its next renewal fails. When the
+/// clock is set back, a renewal restores the ttl. Tokens increase in both cases.
 #[tokio::test]
-async fn a_clock_that_jumps_ends_holds_early_and_tokens_climb() {
+async fn a_clock_jump_expires_holds_early_and_tokens_still_increase() {
     let clock = ShiftedClock::new();
     let server = RedisServer::start(RedisOptions {
         environment: clock.environment(),
         ..RedisOptions::default()
     });
-    let time = || server.run::<(i64, i64)>(&["TIME"]).0;
-    let a = backend(server.url());
-    let hold = attempt_for(Duration::from_secs(30));
-    let granted = take(&a, &hold).await;
+    let server_time = || server.run::<(i64, i64)>(&["TIME"]).0;
+    let a = open_backend_at(server.url());
+    let hold = attempt().with_ttl(Duration::from_secs(30));
+    let granted = a.expect_granted(&hold).await;
 
-    let before = time();
+    let before = server_time();
     clock.shift(60);
-    assert!(time() >= before + 59, "the clock does not follow");
-    assert_eq!(renew(&a, &hold, granted).await, RenewResponse::NotOwner);
-    let second = attempt_for(Duration::from_secs(30));
-    let granted_second = take(&a, &second).await;
-    assert!(granted_second.token > granted.token);
+    assert!(
+        server_time() >= before + 59,
+        "the server's clock did not shift"
+    );
+    assert_eq!(a.renew(&hold, granted.token).await, RenewResponse::NotOwner);
+    let second = attempt().with_ttl(Duration::from_secs(30));
+    let second_grant = a.expect_granted(&second).await;
+    assert!(second_grant.token > granted.token);
 
     clock.shift(-3600);
-    assert!(time() < before, "the clock does not follow");
-    assert!(matches!(
-        renew(&a, &second, granted_second).await,
-        RenewResponse::Extended { .. }
-    ));
-    let left = a.inspect(&key()).await.unwrap().holders[0].expires_in;
-    let left = left.unwrap().as_millis();
-    assert!((25_000..=30_000).contains(&left), "{left}");
+    assert!(server_time() < before, "the server's clock did not shift");
+    assert_extended(a.renew(&second, second_grant.token).await);
+    let remaining = a.inspect(&key(KEY)).await.holders[0].expires_in;
+    let remaining = remaining.unwrap().as_millis();
+    assert!((25_000..=30_000).contains(&remaining), "{remaining}");
+    a.expect_released(&second, second_grant.token).await;
+
+    let third = a.expect_granted(&attempt()).await;
     assert!(
-        a.release(&release(&second, granted_second))
-            .await
-            .unwrap()
-            .was_owner
-    );
-    let third = take(&a, &attempt()).await;
-    assert!(
-        third.token > granted_second.token,
+        third.token > second_grant.token,
         "{} after {}",
         third.token,
-        granted_second.token
+        second_grant.token
     );
 }
 
-/// All keys that a lock leaves on the server expire.
+/// All Redis keys that a lock leaves on the server expire.
 #[tokio::test]
 async fn everything_expires() {
-    let server = server(&[]);
+    let server = start_server(&[]);
     let mut config = RedisConfig::new(server.url());
     config.remember = Duration::from_secs(2);
-    let (a, b) = (configured(config.clone()), configured(config));
-    let shared = |place| pawl_lock::backend::AcquireRequest {
-        mode: pawl_lock::lease::LockMode::Shared,
-        queue_entry: place,
-        ..attempt_for(Duration::from_millis(500))
-    };
-    take(&a, &shared(None)).await;
-    let place = Some(pawl_lock::backend::QueueEntry {
-        age: Duration::ZERO,
-        ttl: Duration::from_millis(500),
-        sequence: 0,
-    });
-    let waiting = pawl_lock::backend::AcquireRequest {
-        queue_entry: place,
-        ..attempt_for(Duration::from_millis(500))
-    };
-    refused(&b, &waiting).await;
-    a.abandon(&abandonment(&attempt())).await.unwrap();
-    a.fence(&key(), pawl_lock::FencingToken::MIN).await.unwrap();
-    a.check().await.unwrap();
+    let a = open_backend(config.clone());
+    let b = open_backend(config);
+
+    let short_ttl = Duration::from_millis(500);
+    a.expect_granted(&attempt().with_ttl(short_ttl).with_mode(LockMode::Shared))
+        .await;
+    b.expect_busy(&attempt().with_ttl(short_ttl).queued_with_ttl(short_ttl))
+        .await;
+
+    a.abandon(&attempt()).await;
+    a.backend.fence(&key(KEY), FencingToken::MIN).await.unwrap();
+    a.backend.check().await.unwrap();
+
     for name in server.run::<Vec<String>>(&["KEYS", "*"]) {
-        let left: i64 = server.run(&["PTTL", &name]);
-        assert!(left > 0, "{name} has no expiry");
+        let remaining: i64 = server.run(&["PTTL", &name]);
+        assert!(remaining > 0, "{name} has no expiry");
     }
-    let start = Instant::now();
-    while server.run::<bool>(&["EXISTS", "pawl:{faults/redis|key/a}"]) {
-        assert!(start.elapsed() < Duration::from_secs(8), "it stays");
-        sleep(Duration::from_millis(50)).await;
-    }
-    // The key can be acquired again with the remaining data.
-    assert!(matches!(
-        Backend::acquire(&*b, &attempt()).await,
-        Ok(AcquireResponse::Granted(_))
-    ));
+    wait_for("the head to expire")
+        .within(Duration::from_secs(8))
+        .every(Duration::from_millis(50))
+        .until(async || !server.run::<bool>(&["EXISTS", HEAD_KEY]))
+        .await;
+
+    // The data that is still there does not prevent another grant.
+    b.expect_granted(&attempt()).await;
 }

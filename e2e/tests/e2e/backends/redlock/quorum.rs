@@ -1,88 +1,101 @@
-//! Tests of when a majority counts, and of connections that become silent.
+//! Tests of when the nodes form a quorum, of connections that go silent, and of how the nodes'
+//! errors are reported.
 
 use std::time::Duration;
 
 use futures::future::join_all;
 use pawl_backends::{redis::connection::TlsSource, redlock::RedlockConfig};
-use pawl_e2e::server::{
-    certs::Authority,
-    proxy::{Fault, Proxy},
-    redis::{RedisOptions, RedisServer},
-    redlock::RedisNodes,
+use pawl_e2e::{
+    harness::{BackendHandle, renew_request, wait_for},
+    server::{
+        certs::Authority,
+        proxy::{Fault, Proxy},
+        redis::{RedisOptions, RedisServer},
+        redlock::RedisNodes,
+    },
 };
 use pawl_lock::{
-    Backend, Deadline,
-    backend::{ErrorCategory, RenewRequest, RenewResponse},
+    Deadline,
+    backend::{ErrorCategory, RenewResponse},
 };
 use tokio::time::{Instant, sleep};
 
-use crate::backends::redlock::{ask, attempt, backend, configured, take};
+use super::fixture::{attempt, open_backend, open_backend_at};
 
-/// Whether the check reports that no lock can be granted.
-async fn is_lost(backend: &impl Backend) -> bool {
-    let findings = backend.check().await.unwrap();
+/// Returns whether the check reports that there is no quorum.
+async fn is_quorum_lost(sidecar: &BackendHandle) -> bool {
+    let findings = sidecar.backend.check().await.unwrap();
     findings
         .iter()
-        .any(|found| found.reason == "QuorumLost" && found.is_fatal)
+        .any(|finding| finding.reason == "QuorumLost" && finding.is_fatal)
 }
 
-/// The check reports it after all nodes have started, and while a majority of them is down.
+/// The check reports a lost quorum right after all nodes have started, and while a majority of them
+/// is down.
 #[tokio::test]
 async fn a_lost_quorum_is_reported() {
     let nodes = RedisNodes::start(3);
     let max_ttl = Duration::from_secs(5);
-    let a = backend(nodes.urls(), max_ttl).await;
-    let start = Instant::now();
+    let a = open_backend_at(nodes.urls(), max_ttl).await;
+
     let mut refused = 0;
-    while is_lost(&*a).await {
-        refused += u32::from(ask(&a, &attempt(max_ttl)).await.is_err());
-        assert!(start.elapsed() < 3 * max_ttl, "it never counts");
-        sleep(Duration::from_millis(50)).await;
-    }
-    assert!(refused > 10, "only {refused} tries were refused");
-    take(&a, &attempt(max_ttl)).await;
+    wait_for("the nodes to count")
+        .within(3 * max_ttl)
+        .every(Duration::from_millis(50))
+        .until(async || {
+            let is_lost = is_quorum_lost(&a).await;
+            if is_lost {
+                refused += u32::from(a.backend.acquire(&attempt(max_ttl)).await.is_err());
+            }
+            !is_lost
+        })
+        .await;
+    assert!(refused > 10, "only {refused} attempts were refused");
+    a.expect_granted(&attempt(max_ttl)).await;
+
     nodes[0].kill();
     // The node that started last may not count yet.
-    while is_lost(&*a).await {
-        assert!(start.elapsed() < 4 * max_ttl, "two nodes are no quorum");
-        sleep(Duration::from_millis(50)).await;
-    }
+    wait_for("two nodes to form a quorum")
+        .within(4 * max_ttl)
+        .every(Duration::from_millis(50))
+        .until(async || !is_quorum_lost(&a).await)
+        .await;
+
     nodes[1].kill();
-    assert!(is_lost(&*a).await);
+    assert!(is_quorum_lost(&a).await);
 }
 
-/// All connections become silent at once. The hold is renewed on new ones, with the retries of a sidecar.
+/// All connections go silent at once. Retried the way a sidecar would, the renewal succeeds on new
+/// connections.
 #[tokio::test]
-async fn a_hold_outlives_silent_connections() {
+async fn a_hold_survives_silent_connections() {
     let nodes = RedisNodes::start(3);
     let proxies = join_all(nodes.iter().map(|node| Proxy::start(node.port()))).await;
     let urls = proxies
         .iter()
         .map(|proxy| format!("redis://127.0.0.1:{}", proxy.port()));
-    let a = backend(urls.collect(), Duration::from_millis(100)).await;
+    let a = open_backend_at(urls.collect(), Duration::from_millis(100)).await;
+
     let hold = attempt(Duration::from_secs(2));
     let start = Instant::now();
-    let granted = take(&a, &hold).await;
+    let granted = a.expect_granted(&hold).await;
+
     for proxy in &proxies {
         proxy.set(Fault::Stall);
     }
     let ttl = hold.ttl.as_duration();
     sleep(ttl / 3).await;
-    let request = RenewRequest {
-        needs_new_token: false,
-        is_confirming: false,
-        key: hold.key.clone(),
-        hold: hold.hold,
-        mode: hold.mode,
-        token: granted.token,
-        ttl: hold.ttl,
-        owner: hold.owner.clone(),
-    };
+    let request = renew_request(&hold, granted.token);
+
     let mut failures = 0;
-    while !matches!(a.renew(&request).await, Ok(RenewResponse::Extended { .. })) {
+    while !matches!(
+        a.backend.renew(&request).await,
+        Ok(RenewResponse::Extended { .. })
+    ) {
         failures += 1;
         sleep(ttl / 20).await;
     }
+
     assert!(failures > 0, "the connections were not silent");
     assert!(
         start.elapsed() < Deadline::validity(hold.ttl),
@@ -91,29 +104,31 @@ async fn a_hold_outlives_silent_connections() {
     );
 }
 
-/// The error has the reason of the nodes, because not every failure is a wrong password.
+/// The error carries the reason that the nodes gave, so that not every failure is reported as a
+/// wrong password.
 #[tokio::test]
 async fn the_reason_of_the_nodes_is_reported() {
     let nodes = RedisNodes::start(3);
     let no_database = nodes.urls().iter().map(|url| format!("{url}/99")).collect();
-    let a = backend(no_database, Duration::from_secs(1)).await;
-    let by_check = a.check().await.unwrap_err();
-    let by_call = ask(&a, &attempt(Duration::from_secs(1))).await.unwrap_err();
-    for error in [by_check, by_call] {
+    let a = open_backend_at(no_database, Duration::from_secs(1)).await;
+    let check_error = a.backend.check().await.unwrap_err();
+    let acquire_error = a.expect_error(&attempt(Duration::from_secs(1))).await;
+    for error in [check_error, acquire_error] {
         assert_eq!(error.reason(), Some("SchemaMissing"), "{error}");
         assert!(error.to_string().contains("no such database"), "{error}");
     }
+
     for node in nodes.iter() {
         let _: String = node.run(&["CONFIG", "SET", "requirepass", "secret"]);
     }
-    let b = backend(nodes.urls(), Duration::from_secs(1)).await;
-    let error = b.check().await.unwrap_err();
+    let b = open_backend_at(nodes.urls(), Duration::from_secs(1)).await;
+    let error = b.backend.check().await.unwrap_err();
     assert_eq!(error.reason(), Some("AuthFailed"), "{error}");
 }
 
-/// TLS to ports for plain text, and plain text to ports for TLS.
+/// The error explains the mismatch if TLS is used on plain-text ports, or plain text on TLS ports.
 #[tokio::test]
-async fn a_port_for_the_other_protocol_is_named() {
+async fn a_port_for_the_other_protocol_is_reported() {
     let authority = Authority::new("ours");
     let nodes = [(); 3].map(|()| {
         RedisServer::start(RedisOptions {
@@ -134,16 +149,17 @@ async fn a_port_for_the_other_protocol_is_named() {
         .iter()
         .map(|node| node.tls_url().replace("rediss:", "redis:"));
     let to_tls = RedlockConfig::new(to_tls);
-    for (config, words) in [
+
+    for (config, expected) in [
         (to_plain, "does not speak TLS"),
         (to_tls, "speaks TLS at this port"),
     ] {
-        let a = configured(config).await;
-        let by_check = a.check().await.unwrap_err();
-        let by_call = ask(&a, &attempt(Duration::from_secs(5))).await.unwrap_err();
-        for error in [by_check, by_call] {
+        let a = open_backend(config).await;
+        let check_error = a.backend.check().await.unwrap_err();
+        let acquire_error = a.expect_error(&attempt(Duration::from_secs(5))).await;
+        for error in [check_error, acquire_error] {
             assert_eq!(error.category(), ErrorCategory::Tls, "{error}");
-            assert!(error.to_string().contains(words), "{error}");
+            assert!(error.to_string().contains(expected), "{error}");
         }
     }
 }

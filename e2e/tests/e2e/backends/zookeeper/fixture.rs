@@ -1,11 +1,39 @@
-//! A backend on a server of the test.
+//! Servers, configurations and requests for the ZooKeeper tests.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::{Arc, OnceLock},
+    time::Duration,
+};
 
-use pawl_backends::{Scope, zookeeper::ZookeeperConfig};
+use pawl_backends::{
+    Scope,
+    zookeeper::{Zookeeper, ZookeeperConfig},
+};
+use pawl_e2e::{
+    harness::{AcquireRequestExt as _, BackendHandle, acquire_request},
+    server::zookeeper::ZookeeperServer,
+};
 use pawl_kit::clock::Clock;
+use pawl_lock::backend::AcquireRequest;
 
-/// The configuration of a sidecar that reaches the servers at these ports.
+/// The ttl that [`attempt`] requests.
+pub(super) const TTL: Duration = Duration::from_secs(6);
+
+/// The `tickTime` of the servers.
+pub(super) const TICK: Duration = Duration::from_millis(500);
+
+/// Returns the server that most tests share.
+pub(super) fn shared_server() -> &'static ZookeeperServer {
+    static SERVER: OnceLock<ZookeeperServer> = OnceLock::new();
+    SERVER.get_or_init(|| ZookeeperServer::start(TICK))
+}
+
+/// Returns a scope that no other test uses.
+pub(super) fn unique_scope() -> Scope {
+    Scope::with_prefix(&format!("test-{:x}", rand::random::<u64>())).unwrap()
+}
+
+/// Returns a backend configuration for the servers at these local ports.
 pub(crate) fn config(ports: &[u16], scope: &Scope) -> ZookeeperConfig {
     ZookeeperConfig {
         servers: ports
@@ -20,4 +48,20 @@ pub(crate) fn config(ports: &[u16], scope: &Scope) -> ZookeeperConfig {
         unused_after: Duration::from_mins(2),
         clock: Clock::system(),
     }
+}
+
+/// Creates a backend and starts its background task.
+pub(super) fn spawn_backend(config: ZookeeperConfig) -> BackendHandle {
+    BackendHandle::spawn(Arc::new(Zookeeper::open(config)))
+}
+
+pub(super) fn spawn_backend_at(port: u16, scope: &Scope) -> BackendHandle {
+    spawn_backend(config(&[port], scope))
+}
+
+/// Builds an exclusive try-lock for `report/daily`.
+pub(super) fn attempt() -> AcquireRequest {
+    acquire_request("report/daily")
+        .with_ttl(TTL)
+        .with_owner("worker-1")
 }

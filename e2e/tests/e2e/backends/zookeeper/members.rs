@@ -1,141 +1,151 @@
-//! Members of an ensemble fail.
+//! Tests in which members of an ensemble fail.
 
 use std::time::Duration;
 
-use pawl_e2e::server::{
-    proxy::{Fault, Proxy},
-    zookeeper::ensemble::ZookeeperEnsemble,
+use pawl_e2e::{
+    harness::{AcquireRequestExt as _, BackendHandle, TIMEOUT, assert_busy, assert_extended},
+    server::{
+        proxy::{Fault, Proxy},
+        zookeeper::ensemble::ZookeeperEnsemble,
+    },
 };
-use pawl_lock::{
-    Ttl,
-    backend::{AcquireRequest, HoldGrant, RenewResponse},
-};
+use pawl_lock::backend::{AcquireRequest, HoldGrant, RenewResponse};
 use tokio::{
     task::block_in_place,
-    time::{Instant, timeout},
+    time::{Instant, sleep, timeout},
 };
 
-use crate::backends::zookeeper::bench::{PATIENCE, Sidecar, TICK, TTL, attempt, scope};
+use super::fixture::{TICK, TTL, attempt, config, spawn_backend, unique_scope};
 
-/// A hold survives each member, the leader too, and is exclusive throughout.
+/// A hold survives the death of a follower and of the leader, and stays exclusive throughout.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_hold_survives_members_that_are_killed() {
+async fn a_hold_survives_killed_members() {
     let ensemble = block_in_place(|| ZookeeperEnsemble::start(TICK, 10));
-    let scope = scope();
-    let (a, b) = (
-        Sidecar::among(&ensemble.ports(), &scope),
-        Sidecar::among(&ensemble.ports(), &scope),
-    );
+    let scope = unique_scope();
+    let a = spawn_backend(config(&ensemble.ports(), &scope));
+    let b = spawn_backend(config(&ensemble.ports(), &scope));
     let findings = a.backend.check().await.unwrap();
     assert!(findings.is_empty(), "{findings:?}");
-    // Members take some seconds to start on a busy machine, during which the hold is not renewed.
-    let hold = AcquireRequest {
-        ttl: Ttl::try_new(PATIENCE * 3).unwrap(),
-        ..attempt()
-    };
-    let granted = a.take(&hold).await;
+
+    // The ttl is long because a member takes several seconds to start on a busy machine, and the
+    // hold is not renewed during that time.
+    let hold = attempt().with_ttl(TIMEOUT * 3);
+    let granted = a.expect_granted(&hold).await;
+
     let leader = ensemble.leader();
     for member in [(leader + 1) % 3, leader] {
         ensemble.members()[member].kill();
-        let renewed = a.renewed(&hold, &granted).await;
-        assert!(
-            matches!(renewed, RenewResponse::Extended { .. }),
-            "{renewed:?}"
-        );
-        b.refused_in_the_end(&attempt()).await;
+        let renewed = a.renew_until_response(&hold, granted.token).await;
+        assert_extended(renewed);
+        assert_busy(b.acquire_until_response(&attempt()).await);
         block_in_place(|| ensemble.crash_and_restart(member));
     }
-    let renewed = a.renewed(&hold, &granted).await;
-    assert!(
-        matches!(renewed, RenewResponse::Extended { .. }),
-        "{renewed:?}"
-    );
+
+    let renewed = a.renew_until_response(&hold, granted.token).await;
+    assert_extended(renewed);
 }
 
-/// Renews until the hold is lost. Returns the latest instant until which the holder believed in it.
-async fn believe(
-    holder: &Sidecar,
+/// Renews a hold until it is lost, and returns the latest deadline that the holder relied on.
+async fn renew_until_lost(
+    holder: &BackendHandle,
     hold: &AcquireRequest,
     granted: &HoldGrant,
-    mut believed: Instant,
+    mut deadline: Instant,
 ) -> Instant {
     loop {
-        let called = Instant::now();
-        match timeout(TTL / 6, holder.renewed(hold, granted)).await {
+        let requested_at = Instant::now();
+        match timeout(TTL / 6, holder.renew_until_response(hold, granted.token)).await {
             Ok(RenewResponse::Extended { valid_for, .. }) => {
-                believed = believed.max(called + valid_for.unwrap_or(TTL));
+                deadline = deadline.max(requested_at + valid_for.unwrap_or(TTL));
             }
-            Ok(RenewResponse::NotOwner) => return believed,
+            Ok(RenewResponse::NotOwner) => return deadline,
             Err(_) => {}
         }
-        tokio::time::sleep(Duration::from_millis(100)).await;
+        sleep(Duration::from_millis(100)).await;
     }
 }
 
-/// A member that is cut off still answers pings. Its client must stop to rely on its holds before the others free them, or
-/// go on at one of the others.
+/// A member that is partitioned from the others still responds to pings. Its client must either
+/// stop relying on its holds before the other members free them, or move to another member.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_member_that_is_cut_off_extends_no_hold() {
-    // It serves its clients for longer than their holds last.
-    let patience = 40;
-    let ensemble = block_in_place(|| ZookeeperEnsemble::start(TICK, patience));
-    assert_ne!(ensemble.leader(), 0, "the first member starts last");
-    let scope = scope();
-    let ports = ensemble.ports();
-    // The mobile sidecar reaches only the first member at first.
-    let mut links = Vec::new();
-    for port in &ports {
-        links.push(Proxy::start(*port).await);
-    }
-    links[1..].iter().for_each(|link| link.set(Fault::HoldAll));
-    let reachable: Vec<_> = links.iter().map(Proxy::port).collect();
-    let (bound, mobile, other) = (
-        Sidecar::among(&ports[..1], &scope),
-        Sidecar::among(&reachable, &scope),
-        Sidecar::among(&ports[1..], &scope),
+async fn a_partitioned_member_extends_no_hold() {
+    // The partitioned member keeps serving its clients for longer than their holds last.
+    let sync_limit_ticks = 40;
+    let ensemble = block_in_place(|| ZookeeperEnsemble::start(TICK, sync_limit_ticks));
+    assert_ne!(
+        ensemble.leader(),
+        0,
+        "the first member starts last, so it should not be the leader"
     );
-    let key = |name| AcquireRequest {
-        key: pawl_lock::Key::try_new(name).unwrap(),
-        ..attempt()
-    };
-    let (first, second) = (key("bound"), key("mobile"));
-    let kept = mobile.take_in_the_end(&second).await;
-    links[1..].iter().for_each(|link| link.set(Fault::None));
-    let asked = Instant::now();
-    let granted = bound.take(&first).await;
-    let believed = asked + granted.valid_for.unwrap_or(TTL);
+
+    let scope = unique_scope();
+    let ports = ensemble.ports();
+
+    // `bound` knows only the first member. `mobile` knows all of them, but initially reaches only
+    // the first.
+    let mut proxies = Vec::new();
+    for port in &ports {
+        proxies.push(Proxy::start(*port).await);
+    }
+    proxies[1..]
+        .iter()
+        .for_each(|proxy| proxy.set(Fault::HoldAll));
+    let proxy_ports: Vec<_> = proxies.iter().map(Proxy::port).collect();
+    let bound = spawn_backend(config(&ports[..1], &scope));
+    let mobile = spawn_backend(config(&proxy_ports, &scope));
+    let other = spawn_backend(config(&ports[1..], &scope));
+
+    let bound_hold = attempt().with_key("bound");
+    let mobile_hold = attempt().with_key("mobile");
+    let mobile_grant = mobile.acquire_until_granted(&mobile_hold).await;
+    proxies[1..].iter().for_each(|proxy| proxy.set(Fault::None));
+
+    let requested_at = Instant::now();
+    let granted = bound.expect_granted(&bound_hold).await;
+    let deadline = requested_at + granted.valid_for.unwrap_or(TTL);
+
     ensemble.isolate_first(true);
-    let cut = Instant::now();
+    let partitioned_at = Instant::now();
     let successor = async {
-        let next = other.take_in_the_end(&key("bound")).await;
-        let taken = Instant::now();
+        let next = other
+            .acquire_until_granted(&attempt().with_key("bound"))
+            .await;
+        let taken_over_at = Instant::now();
         assert!(next.token > granted.token);
-        let renewed = mobile.renewed(&second, &kept).await;
-        assert!(
-            matches!(renewed, RenewResponse::Extended { .. }),
-            "{renewed:?}"
-        );
-        other.refused(&key("mobile")).await;
+        let renewed = mobile
+            .renew_until_response(&mobile_hold, mobile_grant.token)
+            .await;
+        assert_extended(renewed);
+        other.expect_busy(&attempt().with_key("mobile")).await;
         ensemble.isolate_first(false);
-        taken
+        taken_over_at
     };
+
     let renewals = async {
-        while cut.elapsed() < TTL {
-            let _ = timeout(TTL / 6, mobile.renewed(&second, &kept)).await;
-            tokio::time::sleep(Duration::from_millis(100)).await;
+        while partitioned_at.elapsed() < TTL {
+            let _ = timeout(
+                TTL / 6,
+                mobile.renew_until_response(&mobile_hold, mobile_grant.token),
+            )
+            .await;
+            sleep(Duration::from_millis(100)).await;
         }
     };
+
     let all = async {
         tokio::join!(
             successor,
-            believe(&bound, &first, &granted, believed),
+            renew_until_lost(&bound, &bound_hold, &granted, deadline),
             renewals
         )
     };
-    let (taken, believed, ()) = timeout(2 * PATIENCE, all).await.expect("the hold ends");
+    let (taken_over_at, deadline, ()) = timeout(2 * TIMEOUT, all)
+        .await
+        .expect("the hold should be lost");
+
     assert!(
-        taken > believed,
-        "it was freed {:?} early",
-        believed - taken
+        taken_over_at > deadline,
+        "the key was freed {:?} early",
+        deadline - taken_over_at
     );
 }

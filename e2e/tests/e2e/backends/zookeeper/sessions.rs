@@ -1,172 +1,158 @@
-//! The link or the server is gone for less and for more than the ttl.
+//! Tests in which the network or the server is unavailable, for less or for more than the ttl.
 
 use std::time::Duration;
 
-use pawl_e2e::server::{
-    proxy::{Fault, Proxy},
-    zookeeper::ZookeeperServer,
+use pawl_e2e::{
+    harness::{AcquireRequestExt as _, abandon_request, assert_busy, assert_extended, wait_for},
+    server::{
+        proxy::{Fault, Proxy},
+        zookeeper::ZookeeperServer,
+    },
 };
 use pawl_lock::{
-    Key,
-    backend::{
-        AbandonRequest, AbandonResponse, AcquireRequest, QueueEntry, ReleaseRequest, RenewResponse,
-    },
+    Ttl,
+    backend::{AbandonResponse, RenewResponse},
 };
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::backends::zookeeper::bench::{PATIENCE, Sidecar, TICK, TTL, attempt, scope, shared};
+use super::fixture::{TICK, TTL, attempt, shared_server, spawn_backend_at, unique_scope};
 
 #[tokio::test]
-async fn a_hold_survives_a_link_that_is_dropped_for_less_than_the_ttl() {
-    for time in [TTL / 3, TTL / 3 * 2] {
-        survives(time).await;
+async fn a_hold_survives_a_partition_shorter_than_the_ttl() {
+    for outage in [TTL / 3, TTL / 3 * 2] {
+        assert_hold_survives_partition(outage).await;
     }
 }
 
-async fn survives(time: Duration) {
-    let scope = scope();
-    let proxy = Proxy::start(shared().port()).await;
-    let (a, b) = (
-        Sidecar::at(proxy.port(), &scope),
-        Sidecar::at(shared().port(), &scope),
-    );
+async fn assert_hold_survives_partition(outage: Duration) {
+    let scope = unique_scope();
+    let proxy = Proxy::start(shared_server().port()).await;
+    let a = spawn_backend_at(proxy.port(), &scope);
+    let b = spawn_backend_at(shared_server().port(), &scope);
     let hold = attempt();
-    let granted = a.take(&hold).await;
+    let granted = a.expect_granted(&hold).await;
+
     proxy.set(Fault::HoldAll);
-    sleep(time).await;
+    sleep(outage).await;
     proxy.cut();
     proxy.set(Fault::None);
-    let renewed = a.renewed(&hold, &granted).await;
-    assert!(
-        matches!(renewed, RenewResponse::Extended { .. }),
-        "{renewed:?}"
-    );
-    b.refused(&attempt()).await;
+
+    let renewed = a.renew_until_response(&hold, granted.token).await;
+    assert_extended(renewed);
+    b.expect_busy(&attempt()).await;
 }
 
-/// The holder's belief ends before the server gives the key to another.
+/// The holder's deadline passes before the server grants the key to another sidecar.
 #[tokio::test]
-async fn a_hold_ends_with_a_link_that_is_dropped_for_longer_than_the_ttl() {
-    let scope = scope();
-    let proxy = Proxy::start(shared().port()).await;
-    let (a, b) = (
-        Sidecar::at(proxy.port(), &scope),
-        Sidecar::at(shared().port(), &scope),
-    );
+async fn a_hold_is_lost_in_a_partition_longer_than_the_ttl() {
+    let scope = unique_scope();
+    let proxy = Proxy::start(shared_server().port()).await;
+    let a = spawn_backend_at(proxy.port(), &scope);
+    let b = spawn_backend_at(shared_server().port(), &scope);
+
     let hold = attempt();
-    let granted = a.take(&hold).await;
-    let asked = Instant::now();
-    let RenewResponse::Extended { valid_for, .. } = a.renewed(&hold, &granted).await else {
-        panic!("it is held");
+    let granted = a.expect_granted(&hold).await;
+
+    let requested_at = Instant::now();
+    let RenewResponse::Extended { valid_for, .. } =
+        a.renew_until_response(&hold, granted.token).await
+    else {
+        panic!("the hold was lost");
     };
-    let believed = valid_for.unwrap_or(TTL);
-    assert!(believed > TTL / 3 && believed <= TTL, "{believed:?}");
+    let validity = valid_for.unwrap_or(TTL);
+    assert!(validity > TTL / 3 && validity <= TTL, "{validity:?}");
+
     proxy.set(Fault::HoldAll);
-    let next = b.take_in_the_end(&attempt()).await;
-    assert!(asked.elapsed() > believed, "it was freed early");
+    let next = b.acquire_until_granted(&attempt()).await;
+    assert!(requested_at.elapsed() > validity, "the key was freed early");
     assert!(next.token > granted.token);
-    sleep((TTL / 3 * 4).saturating_sub(asked.elapsed())).await;
+
+    sleep((TTL / 3 * 4).saturating_sub(requested_at.elapsed())).await;
     proxy.cut();
     proxy.set(Fault::None);
-    assert_eq!(a.renewed(&hold, &granted).await, RenewResponse::NotOwner);
-    a.refused_in_the_end(&attempt()).await;
+    assert_eq!(
+        a.renew_until_response(&hold, granted.token).await,
+        RenewResponse::NotOwner
+    );
+    assert_busy(a.acquire_until_response(&attempt()).await);
 }
 
-/// A holder and a waiter are as before when the server comes back within the ttl.
+/// The holder and the waiter are both still there if the server restarts within the ttl.
 #[tokio::test]
 async fn a_killed_server_remembers_holder_and_queue() {
     let server = ZookeeperServer::start(TICK);
-    let scope = scope();
-    let (a, b) = (
-        Sidecar::at(server.port(), &scope),
-        Sidecar::at(server.port(), &scope),
-    );
-    let mut hold = attempt();
-    hold.ttl = pawl_lock::Ttl::MAX;
-    let granted = a.take(&hold).await;
-    let mut waiting = attempt();
-    waiting.queue_entry = Some(QueueEntry {
-        age: Duration::ZERO,
-        ttl: Duration::from_mins(1),
-        sequence: 0,
-    });
-    b.refused(&waiting).await;
+    let scope = unique_scope();
+    let a = spawn_backend_at(server.port(), &scope);
+    let b = spawn_backend_at(server.port(), &scope);
+
+    let hold = attempt().with_ttl(Ttl::MAX.as_duration());
+    let granted = a.expect_granted(&hold).await;
+    b.expect_busy(&attempt().queued()).await;
+
     server.crash_and_restart();
-    let renewed = a.renewed(&hold, &granted).await;
+    let renewed = a.renew_until_response(&hold, granted.token).await;
     let RenewResponse::Extended { wanted, .. } = renewed else {
         panic!("{renewed:?}");
     };
     assert!(wanted.is_some(), "the waiter was forgotten");
 }
 
-/// A connection that falls silent is replaced while the hold lasts.
+/// A connection that goes silent is replaced before the hold expires.
 #[tokio::test]
-async fn a_connection_that_falls_silent_is_replaced() {
-    let scope = scope();
-    let proxy = Proxy::start(shared().port()).await;
-    let a = Sidecar::at(proxy.port(), &scope);
+async fn a_silent_connection_is_replaced() {
+    let scope = unique_scope();
+    let proxy = Proxy::start(shared_server().port()).await;
+    let a = spawn_backend_at(proxy.port(), &scope);
     let hold = attempt();
-    let granted = a.take(&hold).await;
+    let granted = a.expect_granted(&hold).await;
     let before = proxy.accepted();
+
     proxy.set(Fault::Stall);
     let stalled = Instant::now();
-    let renewed = a.renewed(&hold, &granted).await;
-    assert!(
-        matches!(renewed, RenewResponse::Extended { .. }),
-        "{renewed:?}"
-    );
+    let renewed = a.renew_until_response(&hold, granted.token).await;
+    assert_extended(renewed);
+
     assert!(stalled.elapsed() < TTL / 2, "{:?}", stalled.elapsed());
     assert!(proxy.accepted() > before);
 }
 
-/// The data of an attempt is delayed on a connection that its sidecar has given up, and arrives after the abandonment.
+/// The requests of an attempt are delayed on a connection that the sidecar has discarded, and
+/// arrive after the attempt was abandoned.
 #[tokio::test]
-async fn a_delayed_call_of_an_abandoned_attempt_takes_nothing() {
-    let scope = scope();
-    let proxy = Proxy::start(shared().port()).await;
-    let (a, b) = (
-        Sidecar::at(proxy.port(), &scope),
-        Sidecar::at(shared().port(), &scope),
-    );
-    a.take(&AcquireRequest {
-        key: Key::try_new("first").unwrap(),
-        ..attempt()
-    })
-    .await;
-    for pause in [0, 1, 2, 4, 8, 16] {
+async fn a_delayed_call_of_an_abandoned_attempt_acquires_nothing() {
+    let scope = unique_scope();
+    let proxy = Proxy::start(shared_server().port()).await;
+    let a = spawn_backend_at(proxy.port(), &scope);
+    let b = spawn_backend_at(shared_server().port(), &scope);
+    a.expect_granted(&attempt().with_key("first")).await;
+
+    for delay_after_ms in [0, 1, 2, 4, 8, 16] {
         let hold = attempt();
-        // The delay begins before the first, or between the first and the second request of the attempt.
-        let delayed = async {
-            sleep(Duration::from_millis(pause)).await;
+        // The delay starts either before the attempt's first request or between its first and
+        // second.
+        let start_delay = async {
+            sleep(Duration::from_millis(delay_after_ms)).await;
             proxy.set(Fault::Delay);
         };
-        let (acquired, ()) = tokio::join!(timeout(TTL / 8, a.backend.acquire(&hold)), delayed);
-        let abandonment = AbandonRequest {
-            key: hold.key.clone(),
-            hold: hold.hold,
-            mode: hold.mode,
-            ttl: hold.ttl,
-        };
-        let start = Instant::now();
-        while a.backend.abandon(&abandonment).await.ok() != Some(AbandonResponse::Settled) {
-            assert!(start.elapsed() < PATIENCE, "{acquired:?}");
-            sleep(Duration::from_millis(20)).await;
-        }
+        let (acquired, ()) = tokio::join!(timeout(TTL / 8, a.backend.acquire(&hold)), start_delay);
+
+        let abandon = abandon_request(&hold);
+        wait_for(&format!("the attempt to be settled after {acquired:?}"))
+            .until(async || {
+                matches!(
+                    a.backend.abandon(&abandon).await,
+                    Ok(AbandonResponse::Settled)
+                )
+            })
+            .await;
+
         proxy.set(Fault::None);
-        // A later hold on the same connection shows that the delayed data has arrived.
+        // A later grant on the same connection proves that the delayed requests have arrived.
         let next = attempt();
-        a.take_in_the_end(&next).await;
-        let holders = b.backend.inspect(&hold.key).await.unwrap().holders;
+        a.acquire_until_granted(&next).await;
+        let holders = b.inspect(&hold.key).await.holders;
         assert_eq!(holders.len(), 1, "{holders:?}");
-        b.refused(&attempt()).await;
-        let release = ReleaseRequest {
-            remaining_min_hold: Duration::ZERO,
-            key: next.key.clone(),
-            hold: next.hold,
-            mode: next.mode,
-            token: holders[0].token.unwrap(),
-            next: None,
-        };
-        assert!(a.backend.release(&release).await.unwrap().was_owner);
+        b.expect_busy(&attempt()).await;
+        a.expect_released(&next, holders[0].token.unwrap()).await;
     }
 }

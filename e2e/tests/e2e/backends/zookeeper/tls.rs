@@ -1,48 +1,54 @@
-//! TLS to the servers, with certificates on both sides.
+//! Tests of mutual TLS between the backend and the servers.
 
 use std::{sync::Arc, time::Duration};
 
 use pawl_backends::zookeeper::ZookeeperConfig;
-use pawl_e2e::server::{certs::Authority, zookeeper::ZookeeperServer};
-use tokio::time::{Instant, sleep};
-
-use crate::backends::zookeeper::{
-    bench::{PATIENCE, Sidecar, TICK, attempt, scope},
-    fixture::config,
+use pawl_e2e::{
+    harness::wait_for,
+    server::{certs::Authority, zookeeper::ZookeeperServer},
 };
 
-fn with_tls(port: u16, tls: Arc<rustls::ClientConfig>) -> ZookeeperConfig {
+use super::fixture::{TICK, attempt, config, spawn_backend, unique_scope};
+
+fn tls_config(port: u16, tls: Arc<rustls::ClientConfig>) -> ZookeeperConfig {
     ZookeeperConfig {
         tls: Some(Arc::new(move || Ok(Arc::clone(&tls)))),
-        ..config(&[port], &scope())
+        ..config(&[port], &unique_scope())
     }
 }
 
 #[tokio::test]
-async fn both_sides_prove_who_they_are() {
+async fn mutual_tls_works_and_mismatches_are_explained() {
     let authority = Authority::new("Test");
     let identity = authority.issue(&["127.0.0.1"], false);
     let (server, port) = ZookeeperServer::start_with_tls(TICK, &identity, &authority.certificate());
     let client = authority.issue(&["sidecar"], false);
     let trusted = authority.client(Some(&client));
-    let sidecar = Sidecar::with(with_tls(port, Arc::clone(&trusted)));
-    sidecar.take_in_the_end(&attempt()).await;
-    let plain = config(&[port], &scope());
-    for (config, says) in [
-        (with_tls(port, authority.client(None)), "client certificate"),
-        (with_tls(server.port(), trusted), "does not speak TLS"),
+
+    let sidecar = spawn_backend(tls_config(port, Arc::clone(&trusted)));
+    sidecar.acquire_until_granted(&attempt()).await;
+
+    let plain = config(&[port], &unique_scope());
+    for (config, expected) in [
+        (
+            tls_config(port, authority.client(None)),
+            "client certificate",
+        ),
+        (tls_config(server.port(), trusted), "does not speak TLS"),
         (plain, "expects TLS at this port"),
     ] {
-        let sidecar = Sidecar::with(config);
-        let start = Instant::now();
-        loop {
-            let error = sidecar.fails(&attempt()).await;
-            if error.to_string().contains(says) {
-                break;
-            }
-            // The server may be too slow for a first connection.
-            assert!(start.elapsed() < PATIENCE, "{error}");
-            sleep(Duration::from_millis(50)).await;
-        }
+        let sidecar = spawn_backend(config);
+        // The server may be too slow for the first connection, which causes a different error.
+        wait_for(&format!("an error with {expected:?}"))
+            .every(Duration::from_millis(50))
+            .until_ok(async || {
+                let error = sidecar.expect_error(&attempt()).await.to_string();
+                if error.contains(expected) {
+                    Ok(())
+                } else {
+                    Err(error)
+                }
+            })
+            .await;
     }
 }

@@ -1,4 +1,4 @@
-//! Several Redis servers that serve one policy: a primary that Sentinels name, and the nodes of a Cluster.
+//! Deployments in which several Redis servers serve one policy: Sentinel and Cluster.
 
 use std::{sync::Arc, time::Duration};
 
@@ -8,7 +8,7 @@ use pawl_backends::{
     redis::{Redis, RedisCluster, RedisConfig, SentinelConfig, connection::CredentialsSource},
 };
 use pawl_e2e::{
-    conformance::{Server, Traits},
+    conformance::{ServerCapabilities, TestServer},
     server::{
         cluster::RedisClusterSet,
         redis::RedisServer,
@@ -17,15 +17,16 @@ use pawl_e2e::{
 };
 use pawl_lock::Backend;
 
-/// No server is replaced: a failover may lose the newest holds, and `redis_faults` tests that.
-const NEVER: Duration = Duration::from_hours(1);
+/// A failure detection timeout that no case reaches. A failover may lose the newest holds, so it
+/// has its own tests in `backends/redis`.
+const FAILOVER_TIMEOUT: Duration = Duration::from_hours(1);
 
-/// Servers that sidecars find by the addresses of some of them.
+/// A set of servers that a sidecar discovers from a few seed addresses.
 pub(crate) trait Topology: Send + Sync + 'static {
-    /// The backend of a new sidecar.
+    /// Creates the backend of a new sidecar.
     fn backend(&self, scope: Scope) -> Arc<dyn Backend>;
 
-    /// The servers that store locks.
+    /// Returns the servers that store locks.
     fn primaries(&self) -> &[RedisServer];
 }
 
@@ -38,7 +39,7 @@ impl Topology for SentinelSet {
             database: 0,
             credentials: CredentialsSource::none(),
         });
-        Arc::new(Redis::new(config, scope, rand::random()).expect("it is valid"))
+        Arc::new(Redis::new(config, scope, rand::random()).expect("a valid configuration"))
     }
 
     fn primaries(&self) -> &[RedisServer] {
@@ -50,7 +51,7 @@ impl Topology for RedisClusterSet {
     fn backend(&self, scope: Scope) -> Arc<dyn Backend> {
         let config = RedisConfig::new("");
         let backend = RedisCluster::new(config, self.nodes(), scope, rand::random());
-        Arc::new(backend.expect("it is valid"))
+        Arc::new(backend.expect("a valid configuration"))
     }
 
     fn primaries(&self) -> &[RedisServer] {
@@ -58,29 +59,29 @@ impl Topology for RedisClusterSet {
     }
 }
 
-pub(crate) fn behind_sentinels() -> Arc<dyn Server> {
-    Arc::new(Fixture(SentinelSet::start(NEVER, None)))
+pub(crate) fn behind_sentinels() -> Arc<dyn TestServer> {
+    Arc::new(TopologyFixture(SentinelSet::start(FAILOVER_TIMEOUT, None)))
 }
 
-pub(crate) fn on_a_cluster() -> Arc<dyn Server> {
-    Arc::new(Fixture(RedisClusterSet::start(NEVER)))
+pub(crate) fn on_a_cluster() -> Arc<dyn TestServer> {
+    Arc::new(TopologyFixture(RedisClusterSet::start(FAILOVER_TIMEOUT)))
 }
 
-struct Fixture<T>(T);
+struct TopologyFixture<T>(T);
 
-impl<T: Topology> Server for Fixture<T> {
+impl<T: Topology> TestServer for TopologyFixture<T> {
     fn connect<'a>(&'a self, scope: &'a Scope) -> BoxFuture<'a, Arc<dyn Backend>> {
         Box::pin(async { self.0.backend(scope.clone()) })
     }
 
-    fn traits(&self) -> Traits {
-        Traits {
+    fn capabilities(&self) -> ServerCapabilities {
+        ServerCapabilities {
             holds_expire: true,
-            death_seen_within: Duration::ZERO,
+            max_expiry_delay: Duration::ZERO,
             can_pause: true,
             can_restart: true,
             survives_restart: false,
-            can_cut: true,
+            can_cut_connections: true,
         }
     }
 
@@ -100,7 +101,7 @@ impl<T: Topology> Server for Fixture<T> {
         Box::pin(async {})
     }
 
-    fn cut(&self) -> BoxFuture<'_, ()> {
+    fn cut_connections(&self) -> BoxFuture<'_, ()> {
         self.0
             .primaries()
             .iter()

@@ -1,0 +1,112 @@
+//! Tests of how many calls each operation needs, as counted by the server.
+
+use std::time::Duration;
+
+use futures::future::join_all;
+use pawl_e2e::{
+    harness::{AcquireRequestExt as _, assert_extended},
+    server::etcd::EtcdServer,
+};
+use pawl_lock::{backend::BackendEvent, profile::BackendProfile};
+use tokio::time::sleep;
+
+use super::fixture::{attempt, spawn_backend_at};
+
+/// Returns the number of key-value calls that the server has handled.
+async fn count_calls(server: &EtcdServer) -> usize {
+    let mut sum = 0;
+    for method in ["Txn", "Range", "Put", "DeleteRange"] {
+        let name = format!("grpc_server_handled_total{{grpc_code=\"OK\",grpc_method=\"{method}\"");
+        sum += server.counter(&name).await;
+    }
+    usize::try_from(sum).unwrap()
+}
+
+/// Locking a new key costs what `docs/development/servers.md` states.
+#[tokio::test]
+async fn a_cold_cycle_takes_two_calls() {
+    const CYCLES: usize = 50;
+    let server = EtcdServer::start();
+    let sidecar = spawn_backend_at(server.url());
+    let cycle = async |number: usize| {
+        let hold = attempt(60).with_key(&format!("fresh/{number}"));
+        let granted = sidecar.expect_granted(&hold).await;
+        sidecar.expect_released(&hold, granted.token).await;
+    };
+
+    cycle(0).await;
+    let before = count_calls(&server).await;
+    for number in 1..=CYCLES {
+        cycle(number).await;
+    }
+    let counted = count_calls(&server).await - before;
+
+    // A cycle that takes longer than 20 ms starts a watch, which may read the record.
+    assert_eq!(
+        counted / CYCLES,
+        BackendProfile::ETCD.round_trips,
+        "{counted} calls"
+    );
+}
+
+/// The first renewal of each hold writes its record. After that, renewing all holds takes one write
+/// and a few reads.
+#[tokio::test]
+async fn renewing_many_holds_takes_few_calls() {
+    const HOLDS: usize = 300;
+    let server = EtcdServer::start();
+    let a = spawn_backend_at(server.url());
+
+    let mut holds = Vec::new();
+    for number in 0..HOLDS {
+        let hold = attempt(60).with_key(&format!("held/{number}"));
+        let granted = a.expect_granted(&hold).await;
+        holds.push((hold, granted));
+    }
+
+    let mut before = 0;
+    for round in 0..5 {
+        if round == 1 {
+            before = count_calls(&server).await;
+        }
+        let renewals = holds
+            .iter()
+            .map(|(hold, granted)| a.renew(hold, granted.token));
+        for renewed in join_all(renewals).await {
+            assert_extended(renewed);
+        }
+    }
+
+    let counted = count_calls(&server).await - before;
+    assert!(counted <= 8, "{counted} calls");
+}
+
+/// Changes to a lock are sent only to the sidecars that use it.
+#[tokio::test]
+async fn a_sidecar_receives_no_events_for_the_locks_of_others() {
+    let server = EtcdServer::start();
+    let sidecars = [(); 6].map(|()| spawn_backend_at(server.url()));
+    for sidecar in &sidecars {
+        sidecar
+            .expect_event(|event| *event == BackendEvent::Resync)
+            .await;
+        // Each sidecar holds a lock of its own.
+        sidecar
+            .expect_granted(&attempt(60).with_key(&format!("{}", rand::random::<u64>())))
+            .await;
+    }
+
+    // Wait for the watches of these locks to start.
+    sleep(Duration::from_millis(300)).await;
+
+    let count_events = async || server.counter("etcd_debugging_mvcc_events_total").await;
+    let before = count_events().await;
+    for number in 0..100 {
+        let hold = attempt(60).with_key(&format!("fresh/{number}"));
+        let granted = sidecars[0].expect_granted(&hold).await;
+        sidecars[0].expect_released(&hold, granted.token).await;
+    }
+
+    let sent = count_events().await - before;
+    assert!(sent < 50, "{sent} events");
+}

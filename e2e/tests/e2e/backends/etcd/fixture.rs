@@ -1,0 +1,104 @@
+//! Servers, configurations and requests for the etcd tests.
+
+use std::{sync::Arc, time::Duration};
+
+use base64::{Engine as _, prelude::BASE64_STANDARD};
+use pawl_backends::{
+    Scope,
+    etcd::{Etcd, EtcdConfig, Login},
+};
+use pawl_e2e::{
+    harness::{
+        AcquireRequestExt as _, BackendHandle, acquire_request, assert_extended, renew_request,
+        wait_for,
+    },
+    server::etcd::{EtcdOptions, EtcdServer},
+};
+use pawl_kit::{clock::Clock, secrets::Secret};
+use pawl_lock::{BackendToken, backend::AcquireRequest};
+use serde_json::json;
+use tokio::time::timeout;
+
+/// Starts a server with additional command-line flags.
+pub(super) fn start_server(flags: &[&str]) -> EtcdServer {
+    EtcdServer::start_with(EtcdOptions {
+        flags: flags.iter().map(|flag| (*flag).to_owned()).collect(),
+        ..EtcdOptions::default()
+    })
+}
+
+/// Enables authentication. The user `app` may access Pawl's keys, and the user `other` has no
+/// permissions.
+pub(super) async fn enable_auth(server: &EtcdServer) {
+    let key = |text: &str| BASE64_STANDARD.encode(text);
+    for (method, body) in [
+        ("auth/user/add", json!({"name": "root", "password": "r"})),
+        ("auth/user/grant", json!({"user": "root", "role": "root"})),
+        ("auth/user/add", json!({"name": "app", "password": "a"})),
+        ("auth/user/add", json!({"name": "other", "password": "o"})),
+        ("auth/role/add", json!({"name": "pawl"})),
+        (
+            "auth/role/grant",
+            json!({"name": "pawl", "perm": {
+                "permType": "READWRITE", "key": key("pawl/"), "range_end": key("pawl0"),
+            }}),
+        ),
+        ("auth/user/grant", json!({"user": "app", "role": "pawl"})),
+        ("auth/enable", json!({})),
+    ] {
+        server.call(method, &body).await;
+    }
+}
+
+pub(crate) fn config(url: impl Into<String>) -> EtcdConfig {
+    let scope = Scope::with_prefix("faults").unwrap();
+    EtcdConfig::new(vec![url.into()], scope, Clock::system())
+}
+
+pub(super) fn login(username: &str, password: &str) -> Login {
+    Login {
+        username: username.to_owned(),
+        password: Secret::new(password.to_owned()),
+    }
+}
+
+/// Creates a backend and starts its background task.
+pub(super) fn spawn_backend(config: EtcdConfig) -> BackendHandle {
+    // A call to a member that has failed may never get a response.
+    BackendHandle::spawn(Arc::new(Etcd::open(config).unwrap()))
+        .resending_after(Duration::from_secs(1))
+}
+
+pub(super) fn spawn_backend_at(url: impl Into<String>) -> BackendHandle {
+    spawn_backend(config(url))
+}
+
+/// Builds an exclusive try-lock for `key/a`.
+pub(super) fn attempt(ttl_secs: u64) -> AcquireRequest {
+    acquire_request("key/a").with_ttl(Duration::from_secs(ttl_secs))
+}
+
+/// Builds an attempt for `key/a` that joins the queue. Its queue entry expires after 3 s.
+pub(super) fn queued_attempt(ttl_secs: u64) -> AcquireRequest {
+    attempt(ttl_secs).queued_with_ttl(Duration::from_secs(3))
+}
+
+/// Renews a hold until the cluster responds again after a failure, and asserts that the hold has
+/// survived.
+pub(super) async fn assert_hold_survives(
+    sidecar: &BackendHandle,
+    hold: &AcquireRequest,
+    token: BackendToken,
+) {
+    let request = renew_request(hold, token);
+    let renewed = wait_for("the cluster to serve a renewal")
+        .every(Duration::from_millis(50))
+        .until_ok(async || {
+            match timeout(Duration::from_secs(2), sidecar.backend.renew(&request)).await {
+                Ok(Ok(renewed)) => Ok(renewed),
+                other => Err(other),
+            }
+        })
+        .await;
+    assert_extended(renewed);
+}

@@ -1,0 +1,186 @@
+//! Configurations, backends and raw SQL access for the Postgres tests.
+
+use std::{sync::Arc, thread, time::Duration};
+
+use pawl_backends::{
+    Scope,
+    postgres::{Credentials, Postgres, PostgresConfig, PostgresMode},
+};
+use pawl_e2e::{
+    harness::{BackendHandle, acquire_request, wait_for},
+    server::postgres::{self, PostgresServer},
+};
+use pawl_lock::{
+    BackendError, Key,
+    backend::{CallOutcome, ErrorCategory, RenewResponse},
+};
+
+pub(super) mod holders;
+
+pub(super) const MODES: [PostgresMode; 2] = [PostgresMode::Advisory, PostgresMode::Row];
+
+/// The prefix of the scope that all backends and holder processes use.
+pub(super) const SCOPE: &str = "test";
+
+/// The response to a successful renewal of a hold that blocks no waiter.
+pub(super) const EXTENDED: RenewResponse = RenewResponse::Extended {
+    wanted: None,
+    token: None,
+    valid_for: None,
+};
+
+/// Returns a configuration that connects as the superuser.
+pub(super) fn config_at(url: &str, mode: PostgresMode) -> PostgresConfig {
+    postgres::config(url, mode, &Scope::with_prefix(SCOPE).unwrap())
+}
+
+pub(super) fn as_user(
+    mut config: PostgresConfig,
+    user: &'static str,
+    password: &'static str,
+) -> PostgresConfig {
+    config.credentials = Arc::new(move || {
+        Ok(Credentials {
+            username: Some(user.to_owned()),
+            password: Some(password.to_owned()),
+        })
+    });
+    config
+}
+
+/// Creates a backend without starting its background task.
+pub(super) fn open_backend(config: PostgresConfig) -> BackendHandle {
+    BackendHandle::new(Arc::new(Postgres::new(config)))
+}
+
+/// Creates a backend and starts its background task.
+pub(super) fn spawn_backend(config: PostgresConfig) -> BackendHandle {
+    BackendHandle::spawn(Arc::new(Postgres::new(config)))
+}
+
+pub(super) fn spawn_backend_at(server: &PostgresServer, mode: PostgresMode) -> BackendHandle {
+    spawn_backend(config_at(&server.url(), mode))
+}
+
+/// Spawns a backend whose calls outwait [`lock_row`]. Its timeouts are long because they derive
+/// from the policy's ttl.
+pub(super) fn spawn_backend_with_long_timeouts(
+    server: &PostgresServer,
+    mode: PostgresMode,
+) -> BackendHandle {
+    let mut config = config_at(&server.url(), mode);
+    config.ttl = config.max_ttl;
+    spawn_backend(config)
+}
+
+/// Asserts that a key can be acquired, renewed and released with this configuration, and that it
+/// excludes a second backend meanwhile.
+pub(super) async fn assert_locking_works(config: PostgresConfig) {
+    let [a, b] = [(); 2].map(|()| open_backend(config.clone()));
+
+    let hold = acquire_request("works");
+    let granted = a.expect_granted(&hold).await;
+    b.expect_busy(&acquire_request("works")).await;
+    assert_eq!(a.renew(&hold, granted.token).await, EXTENDED);
+    a.expect_released(&hold, granted.token).await;
+
+    let next = acquire_request("works");
+    let granted = b.expect_granted(&next).await;
+    b.expect_released(&next, granted.token).await;
+}
+
+/// Asserts that an acquire with this configuration fails without taking effect, and returns its
+/// error.
+pub(super) async fn expect_acquire_error(
+    config: PostgresConfig,
+    category: ErrorCategory,
+) -> BackendError {
+    let error = open_backend(config)
+        .expect_error(&acquire_request("k"))
+        .await;
+    assert_eq!(
+        (error.category(), error.outcome()),
+        (category, CallOutcome::NotApplied),
+        "{error}"
+    );
+    error
+}
+
+pub(super) fn count_advisory_locks(server: &PostgresServer) -> usize {
+    let count = server.sql("SELECT count(*) FROM pg_locks WHERE locktype = 'advisory' AND granted");
+    count[0].parse().expect("a count is a number")
+}
+
+/// Waits until the server has exactly `count` advisory locks.
+pub(super) async fn wait_for_advisory_locks(server: &PostgresServer, count: usize) {
+    wait_for(&format!("exactly {count} advisory locks"))
+        .until_ok(async || {
+            if count_advisory_locks(server) == count {
+                return Ok(());
+            }
+            Err(server.sql("SELECT pid, mode, objid FROM pg_locks WHERE locktype = 'advisory'"))
+        })
+        .await;
+}
+
+/// Keeps the row of a key locked for one second, as a slow call would. The returned thread finishes
+/// once the row is unlocked.
+pub(super) async fn lock_row(
+    server: &Arc<PostgresServer>,
+    key: &Key,
+) -> thread::JoinHandle<Vec<String>> {
+    let transaction = format!(
+        "BEGIN; SELECT 'locked' FROM pawl.locks WHERE key = '{key}' FOR UPDATE; \
+         DO $$ BEGIN PERFORM pg_sleep(60); EXCEPTION WHEN query_canceled THEN NULL; END $$; SELECT pg_sleep(1); COMMIT"
+    );
+    let locker = thread::spawn({
+        let server = Arc::clone(server);
+        move || server.sql(&transaction)
+    });
+
+    // A busy machine may need a second just to start `psql`. So the transaction first sleeps until
+    // it is seen and cancelled here, and only then does its one second begin.
+    let cancel_sleep = "SELECT count(pg_cancel_backend(pid)) FROM pg_stat_activity \
+                     WHERE wait_event = 'PgSleep' AND query LIKE 'BEGIN%'";
+    wait_for("the row to be locked")
+        .until(async || server.sql(cancel_sleep) == ["1"])
+        .await;
+    locker
+}
+
+/// Returns the SQL with which a sidecar acquires an exclusive hold. It selects `granted`, `busy`,
+/// or the error.
+///
+/// `age` is the age of the queue entry in milliseconds, or `NULL` for a try-lock.
+pub(super) fn acquire_sql(key: &str, hold: u32, age: &str) -> String {
+    let arguments =
+        format!("'s', '{key}', '{hold:032}', 60000, false, 'me', 'c', 9000000000000000");
+    format!(
+        "SELECT FROM pawl.enter_epoch(60000) OFFSET 1; \
+         SELECT coalesce(a ->> 'error', CASE WHEN a -> 'token' IS NULL THEN 'busy' ELSE 'granted' END) FROM (SELECT \
+         coalesce(pawl.acquire_free({arguments}), pawl.acquire_any({arguments}, false, true, {age}, 60000, 0))::json AS a) call;"
+    )
+}
+
+/// Runs `call` while another transaction has made `change` but not committed it. That transaction
+/// commits as soon as `call` blocks on it.
+pub(super) fn run_during_transaction(
+    server: &PostgresServer,
+    change: &str,
+    call: &str,
+) -> Vec<String> {
+    let wait = "DO $$ BEGIN FOR n IN 1..1000 LOOP EXIT WHEN EXISTS (SELECT FROM pg_locks WHERE NOT granted); \
+                PERFORM set_config('application_name', 'changed', true), pg_sleep(0.01); END LOOP; END $$;";
+
+    thread::scope(|scope| {
+        scope.spawn(|| server.sql(&format!("BEGIN; {change} {wait} COMMIT")));
+
+        // The transaction changes its application name to signal that it has made the change.
+        let changed = "SELECT count(*) FROM pg_stat_activity WHERE application_name = 'changed'";
+        while server.sql(changed) != ["1"] {
+            thread::sleep(Duration::from_millis(10));
+        }
+
+        server.sql(call)
+    })
+}

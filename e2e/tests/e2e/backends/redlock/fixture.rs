@@ -1,0 +1,68 @@
+//! Configurations, requests and raw access to the nodes, for the Redlock tests.
+
+use std::{sync::Arc, time::Duration};
+
+use pawl_backends::{
+    Scope,
+    redlock::{Redlock, RedlockConfig},
+};
+use pawl_e2e::{
+    harness::{AcquireRequestExt as _, BackendHandle, acquire_request, ttl},
+    server::redis::RedisServer,
+};
+use pawl_kit::clock::Clock;
+use pawl_lock::{Namespace, PolicyName, backend::AcquireRequest, lease::QueueOrder};
+
+/// How long a backend waits for one node.
+pub(super) const NODE_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// The Redis key under which each node stores the lock that [`attempt`] requests.
+pub(super) const HEAD_KEY: &str = "pawl:redlock:{faults/redlock|key/a}";
+
+pub(super) fn scope() -> Scope {
+    let namespace = Namespace::try_new("faults").unwrap();
+    Scope::of(&namespace, &PolicyName::try_new("redlock").unwrap())
+}
+
+/// Creates a backend with [`NODE_TIMEOUT`] and opens its connections, without starting its
+/// background task.
+pub(super) async fn open_backend(config: RedlockConfig) -> BackendHandle {
+    let config = RedlockConfig {
+        node_timeout: Some(NODE_TIMEOUT),
+        ..config
+    };
+    let backend = Redlock::new(config, scope(), rand::random(), Clock::system()).unwrap();
+    let handle = BackendHandle::new(Arc::new(backend));
+
+    // The check opens the connections. Some tests expect it to fail.
+    drop(handle.backend.check().await);
+    handle
+}
+
+/// Like [`open_backend`]. A node counts towards the quorum only after it has been up for `max_ttl`.
+pub(super) async fn open_backend_at(urls: Vec<String>, max_ttl: Duration) -> BackendHandle {
+    open_backend(RedlockConfig {
+        max_ttl: ttl(max_ttl),
+        ..RedlockConfig::new(urls)
+    })
+    .await
+}
+
+/// Builds an exclusive try-lock for `key/a`. Its order is `Any`, because Redlock has no queue.
+pub(super) fn attempt(ttl: Duration) -> AcquireRequest {
+    AcquireRequest {
+        order: QueueOrder::Any,
+        ..acquire_request("key/a").with_ttl(ttl)
+    }
+}
+
+/// Returns whether the node stores a hold of an [`attempt`].
+pub(super) fn has_hold(node: &RedisServer) -> bool {
+    let head: Option<String> = node.run(&["GET", HEAD_KEY]);
+    head.is_some_and(|head| head.ends_with("somebody"))
+}
+
+/// Stores the key as free on the node, with `token` as its last token.
+pub(super) fn set_token(node: &RedisServer, token: u64) {
+    let _: String = node.run(&["SET", HEAD_KEY, &format!("pawl1 {token} -")]);
+}
